@@ -3,9 +3,7 @@
 //! Changes only put and delete, so applying the log again from an earlier mark gives the same values. That is why a
 //! crash in the middle of a batch does no harm, and why a replica can be copied while it changes.
 
-use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -53,8 +51,6 @@ pub struct Replica {
     writing: Mutex<u64>,
     forcing_since: Mutex<Option<Instant>>,
     room: Option<Room>,
-    /// The store's file, and its inode when it was opened.
-    file: Option<(PathBuf, u64)>,
 }
 
 impl Replica {
@@ -68,10 +64,8 @@ impl Replica {
             ..options.clone()
         };
         let replica = Self::on(covenant_journal::open_store(directory, &options)?)?;
-        let file = directory.join("db");
         Ok(Self {
             room: Some(Room::of(directory)),
-            file: file.metadata().ok().map(|found| (file, found.ino())),
             ..replica
         })
     }
@@ -92,7 +86,6 @@ impl Replica {
             writing: Mutex::default(),
             forcing_since: Mutex::default(),
             room: None,
-            file: None,
         })
     }
 
@@ -121,12 +114,7 @@ impl Replica {
 
     /// Whether the directory was deleted or replaced. Writes to the open file still succeed, but a restart loses them.
     pub(crate) fn is_gone(&self) -> bool {
-        self.file
-            .as_ref()
-            .is_some_and(|(path, inode)| match path.metadata() {
-                Ok(found) => found.ino() != *inode,
-                Err(error) => error.kind() == ErrorKind::NotFound,
-            })
+        self.image.is_gone()
     }
 
     pub(crate) fn hangs(&self, limit: Duration) -> bool {

@@ -68,7 +68,7 @@ pub(crate) enum Phase {
     Suspect,
     /// No new work until the disk has room.
     DiskFull,
-    /// No new work until an operator ends the drain.
+    /// No new work until an operator ends the drain, or because the data directory is gone.
     Drained,
     /// After SIGTERM: no new work, and the server is about to exit.
     Stopping,

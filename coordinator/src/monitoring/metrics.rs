@@ -174,6 +174,7 @@ fn check(report: &mut Report, phase: Phase, Driver { machine, storage, .. }: &Dr
     report.check("not_stopping", unless(phase == Phase::Stopping, stopping));
     let full = disk_full_text(storage.room.path());
     report.check("disk_has_room", unless(storage.room.is_full(), &full));
+    report.check("directory_in_place", storage.why_gone().map_or(Ok(()), Err));
     report.check("clock", needs::clock_has_caught_up(machine));
 }
 

@@ -32,6 +32,11 @@ impl Storage {
         }
     }
 
+    /// What to tell operators if the data directory was removed or replaced.
+    pub(crate) fn why_gone(&self) -> Option<String> {
+        (self.journal.is_gone()).then(|| covenant_journal::gone_text(self.room.path()))
+    }
+
     /// Adds the running admin command's entry, if there is one, to this round's appends.
     pub(crate) fn keep_audit_entry(&mut self) {
         if let Some(entry) = self.audit_entry.take() {

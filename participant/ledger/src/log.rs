@@ -36,6 +36,11 @@ pub(crate) trait Log {
     /// `Some` if too many bytes are waiting to be forced.
     fn backlog(&self) -> Option<Backlog>;
 
+    /// What to tell operators if its directory was removed or replaced.
+    fn why_gone(&self) -> Option<String> {
+        None
+    }
+
     /// Whether its disk has no room for new work.
     fn is_full(&self) -> bool {
         false
@@ -138,6 +143,11 @@ impl Log for JournalLog {
             MAX_BACKLOG_BYTES,
         );
         (waiting > bound).then_some(Backlog { waiting, bound })
+    }
+
+    fn why_gone(&self) -> Option<String> {
+        let room = self.room.as_ref().filter(|_| self.journal.is_gone())?;
+        Some(covenant_journal::gone_text(room.path()))
     }
 
     fn is_full(&self) -> bool {

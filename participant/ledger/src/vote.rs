@@ -29,6 +29,10 @@ impl<L: Log> Live<L> {
         if let Some(refusal) = self.early_refusal(asked)? {
             return Ok((Vote::No(refusal.into()), 0));
         }
+        // `covenant status` shows the text of a NO with this code.
+        if let Some(why) = self.log.why_gone() {
+            return Ok((Vote::No(NoReason::new(Refusal::DiskFull.code(), &why)), 0));
+        }
         let (mut movements, claims) = match self.check(&asked.operation) {
             Ok(checked) => checked,
             Err(reason) => return Ok((Vote::No(reason), 0)),

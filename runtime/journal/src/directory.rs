@@ -22,9 +22,9 @@ use crate::page_cache::FileSystem;
 use crate::snapshot::{self, Snapshots};
 use crate::tail::Tail;
 
-const FORMAT_FILE: &str = "format";
+pub(crate) const FORMAT_FILE: &str = "format";
 const FORMAT_TEMPORARY: &str = "format.tmp";
-const CONF: &str = "conf";
+pub(crate) const CONF: &str = "conf";
 /// Created at the first force. From then on an empty log means corruption, not a new directory.
 const BEGUN: &str = "begun";
 /// How far the log was forced (`end_mark`).

@@ -14,6 +14,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// First bytes of the file, with its version.
 const MAGIC: [u8; 8] = *b"cov-end1";
@@ -55,6 +56,8 @@ pub(crate) struct EndMark {
     file: File,
     /// What the file says; 0 for unknown.
     noted: AtomicU64,
+    /// Whether the file has ever said something else. It is locked while the file is read or written.
+    was_overwritten: Mutex<bool>,
 }
 
 impl EndMark {
@@ -83,6 +86,7 @@ impl EndMark {
         Ok(Self {
             file,
             noted: AtomicU64::new(noted),
+            was_overwritten: Mutex::new(false),
         })
     }
 
@@ -91,8 +95,23 @@ impl EndMark {
         Some(self.noted.load(Ordering::Acquire)).filter(|noted| *noted > 0)
     }
 
+    /// Whether another program has written to the file, as `cp` does when it puts a copy over the directory.
+    pub(crate) fn was_overwritten(&self) -> bool {
+        *self.compare()
+    }
+
+    fn compare(&self) -> MutexGuard<'_, bool> {
+        let mut differs = self
+            .was_overwritten
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        *differs |= read(&self.file).is_ok_and(|found| found.filter(|lsn| *lsn > 0) != self.noted());
+        differs
+    }
+
     /// Overwrites the mark.
     pub(crate) fn note(&self, lsn: u64) -> io::Result<()> {
+        let _compared = self.compare();
         self.file.write_all_at(&encode(lsn), 0)?;
         self.noted.store(lsn, Ordering::Release);
         Ok(())

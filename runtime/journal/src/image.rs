@@ -282,6 +282,11 @@ pub trait Image: Send + Sync + 'static {
         if format > FORMAT { self.mark_feed() } else { Ok(()) }
     }
 
+    /// Whether its directory was removed or replaced, so that the next start would not find what is written now.
+    fn is_gone(&self) -> bool {
+        false
+    }
+
     /// Checks the image's invariants: on disk, that `blobs/` is empty.
     fn verify(&self) -> Result<(), ImageError> {
         Ok(())

@@ -264,6 +264,11 @@ impl Journal {
         self.inner.image.has_feed()
     }
 
+    /// Whether its directory was removed or replaced. Callers must then refuse new work, and say [`crate::gone_text`].
+    pub fn is_gone(&self) -> bool {
+        self.inner.image.is_gone()
+    }
+
     /// The chain's reader.
     pub fn chain(&self) -> ChainReader {
         self.inner.chain.clone()

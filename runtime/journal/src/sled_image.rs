@@ -23,6 +23,7 @@ use crate::format::FORMAT_WITH_FEED;
 use crate::image::{Batch, Image, ImageError, Item, Key, Scan, Space};
 use crate::limits::{LOOKUP_TOUCHES, SCAN_TOUCHES, SLED_CACHE_BYTES, SLED_LOCK_ATTEMPTS};
 use crate::lock::Lock;
+use crate::presence::Presence;
 use crate::snapshot;
 
 /// The name of the thread that opens a store.
@@ -36,6 +37,7 @@ pub struct SledImage {
     db: sled::Db,
     log_file: File,
     end: EndMark,
+    presence: Presence,
     path: PathBuf,
     /// Whether the directory says that a record was forced.
     begun: AtomicBool,
@@ -77,6 +79,7 @@ impl SledImage {
             EndMark::open(&path, directory::END).map_err(Error::io("open", &path.join(directory::END)))?;
         Ok(Self {
             db,
+            presence: Presence::new(&path, &log_file).map_err(Error::io("inspect", &path))?,
             log_file,
             end,
             begun,
@@ -316,6 +319,10 @@ impl Image for SledImage {
             self.format.store(format, Ordering::Release);
         }
         Ok(())
+    }
+
+    fn is_gone(&self) -> bool {
+        self.presence.is_gone(&self.end)
     }
 
     fn verify(&self) -> Result<(), ImageError> {

@@ -289,6 +289,10 @@ impl Image for Tenure {
         Ok(())
     }
 
+    fn is_gone(&self) -> bool {
+        self.member.replica.is_gone()
+    }
+
     fn verify(&self) -> Result<(), ImageError> {
         self.member.replica.image.verify()
     }

@@ -86,6 +86,13 @@ impl Driver {
         {
             return Err(refusal::new(tonic::Code::ResourceExhausted, "ETCD_FULL", why));
         }
+        if let Some(why) = self.storage.why_gone() {
+            return Err(refusal::new(
+                tonic::Code::ResourceExhausted,
+                "DATA_DIRECTORY_LOST",
+                why,
+            ));
+        }
         if self.storage.room.is_full() {
             return Err(refusal::disk_full(self.storage.room.path()));
         }

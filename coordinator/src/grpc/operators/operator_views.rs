@@ -35,7 +35,7 @@ pub(super) fn status(driver: &mut Driver, request: v1::GetStatusRequest) -> Resu
         v1::ServerState::Suspect
     } else if driver.storage.room.is_full() {
         v1::ServerState::DiskFull
-    } else if machine.drained().any(|whom| whom.is_none()) {
+    } else if driver.storage.journal.is_gone() || machine.drained().any(|whom| whom.is_none()) {
         v1::ServerState::Drained
     } else {
         v1::ServerState::Serving

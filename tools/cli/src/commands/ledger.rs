@@ -233,7 +233,17 @@ async fn serve_directory(directory: &Path, start: Start) -> Result<(), Failure> 
         })?;
     let store = Store::Directory(ledger.clone());
     let opened = join(&start, ledger.clone(), ledger.clone(), store).await?;
-    serve(start, opened).await?;
+    // The journal logs that its directory is gone when it is asked, and an idle ledger would not ask.
+    let watch = async {
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            ledger.journal().is_gone();
+        }
+    };
+    tokio::select! {
+        served = serve(start, opened) => served?,
+        () = watch => {}
+    }
     // Forces what was appended lazily. Correctness does not depend on it; the next replay is shorter.
     let close = move || ledger.close().map_err(|error| servers::one_line(&error));
     if let Ok(Err(why)) = tokio::task::spawn_blocking(close).await {
