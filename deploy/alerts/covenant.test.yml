@@ -63,6 +63,7 @@ tests:
       - { series: 'covenant_database_oldest_prepared_seconds{database="orders"}', values: "180+60x6" }
       - { series: 'covenant_database_oldest_prepared_seconds{database="stock"}', values: "59x6" }
       - { series: 'covenant_needs{instance="c1", code="BRANCH_UNDECIDED"}', values: "0 1x5" }
+      - { series: 'covenant_needs{instance="c1", code="CLIENT_FAILING"}', values: "0 2x5" }
       - { series: 'covenant_needs{instance="c1", code="BRANCH_STUCK"}', values: "0 1x5" }
       - { series: 'covenant_needs{instance="c1", code="BRANCH_COMMITTED_MANUALLY"}', values: "0x1 2x4" }
       - { series: 'covenant_needs{instance="c1", code="BRANCH_LOST"}', values: "0x1 3x4" }
@@ -75,6 +76,14 @@ tests:
             exp_annotations:
               summary: "Transactions cannot commit in the database orders; `covenant status` says why"
               runbook: docs/operating/runbook.md#covenantdatabaseunavailable-database_unavailable
+      - { alertname: CovenantClientFailing, eval_time: 2m }
+      - alertname: CovenantClientFailing
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: c1, code: CLIENT_FAILING }
+            exp_annotations:
+              summary: "2 clients keep failing in a database that works; `covenant status` names them"
+              runbook: docs/operating/runbook.md#covenantclientfailing-client_failing
       - { alertname: CovenantBranchUndecided, eval_time: 1m }
       - alertname: CovenantBranchUndecided
         eval_time: 2m

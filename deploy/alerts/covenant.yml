@@ -54,7 +54,7 @@ groups:
           runbook: docs/operating/runbook.md#covenantparticipantaway
 
       - alert: CovenantDecidedByHand
-        expr: covenant_needs{code=~"HEURISTIC_DAMAGE|HAZARD|BRANCH_COMMITTED_MANUALLY|BRANCH_LOST|COMMITS_LOST"} > 0
+        expr: covenant_needs{code=~"HEURISTIC_DAMAGE|HAZARD|BRANCH_COMMITTED_MANUALLY|BRANCH_LOST|COMMITS_LOST|LOG_REPLACED"} > 0
         labels: { severity: page }
         annotations:
           summary: "{{ $value }} branches have a heuristic mismatch or an unknown outcome ({{ $labels.code }})"
@@ -67,6 +67,14 @@ groups:
         annotations:
           summary: "Transactions cannot commit in the database {{ $labels.database }}; `covenant status` says why"
           runbook: docs/operating/runbook.md#covenantdatabaseunavailable-database_unavailable
+
+      - alert: CovenantClientFailing
+        expr: covenant_needs{code="CLIENT_FAILING"} > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} clients keep failing in a database that works; `covenant status` names them"
+          runbook: docs/operating/runbook.md#covenantclientfailing-client_failing
 
       - alert: CovenantBranchUndecided
         expr: covenant_needs{code="BRANCH_UNDECIDED"} > 0

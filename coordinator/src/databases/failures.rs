@@ -1,4 +1,5 @@
-//! Finds the databases in which transactions keep failing, from the agents' votes and the libraries' reports (A20).
+//! Finds the databases and the clients whose transactions keep failing, from the agents' votes and the libraries' reports
+//! (A20).
 //!
 //! Nothing here is stored, and no decision depends on it.
 
@@ -17,15 +18,43 @@ const FREQUENT: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(5)
 /// The same if nothing has committed since the first, as in a database with little traffic.
 const UNBROKEN: [Duration; 2] = [Duration::from_secs(600), Duration::from_secs(60)];
 
+/// The most clients that are remembered for one database. A new one replaces the one that has been quiet the longest.
+const MAX_CLIENTS: usize = 64;
+
 #[derive(Default)]
-pub(crate) struct Failures(BTreeMap<Name, Recent>);
+pub(crate) struct Failures(BTreeMap<Name, OfDatabase>);
+
+#[derive(Default)]
+struct OfDatabase {
+    /// Counts the commits since its first failure.
+    commits: u64,
+    /// A vote does not say which client has prepared the branch.
+    votes: Recent,
+    clients: BTreeMap<String, Recent>,
+}
 
 #[derive(Default)]
 struct Recent {
-    /// The newest first.
-    times: VecDeque<Instant>,
-    since_commit: usize,
+    /// The time of each, and the count of commits then. The newest is first.
+    failures: VecDeque<(Instant, u64)>,
     why: String,
+}
+
+impl Recent {
+    fn add(&mut self, why: String, at: (Instant, u64)) {
+        self.failures.push_front(at);
+        self.failures.truncate(ENOUGH);
+        self.why = why;
+    }
+
+    fn is_within(&self, limits: [Duration; 2], now: Instant) -> bool {
+        let first = self.failures.get(ENOUGH - 1);
+        first.is_some_and(|(at, _)| now - *at < limits[0] && now - self.failures[0].0 < limits[1])
+    }
+
+    fn is_unbroken(&self, commits: u64, now: Instant) -> bool {
+        self.is_within(UNBROKEN, now) && self.failures[ENOUGH - 1].1 == commits
+    }
 }
 
 impl Failures {
@@ -33,56 +62,57 @@ impl Failures {
         match record {
             Record::Commit(outcome) if !self.0.is_empty() => {
                 for branch in &outcome.branches {
-                    if let Some(recent) = self.0.get_mut(&branch.participant) {
-                        recent.since_commit = 0;
+                    if let Some(database) = self.0.get_mut(&branch.participant) {
+                        database.commits += 1;
                     }
                 }
             }
             Record::Abort(outcome) => {
-                let Some(AbortReason::VoteNo(name, no)) = &outcome.aborted else {
-                    return;
-                };
-                let why = match &*no.code {
-                    "BRANCH_MISSING" | "BRANCH_NOT_PREPARED" => {
-                        format!("does not find their branches; {ELSEWHERE}")
-                    }
-                    "BRANCH_NOT_ALLOWED" => {
-                        "may not finish their branches; make its login a member of the applications' role"
-                            .into()
-                    }
-                    _ => return,
-                };
-                self.add(
-                    name,
-                    format!("transactions abort because the agent {why}"),
-                    Instant::now(),
-                );
+                if let Some(AbortReason::VoteNo(name, no)) = &outcome.aborted {
+                    self.vote(name, &no.code, Instant::now());
+                }
             }
             _ => {}
         }
     }
 
-    /// Takes a library's report. The database must be known, which bounds the list.
-    pub(crate) fn report(&mut self, database: &Name, code: &str, now: Instant) {
-        let meaning = match code {
-            "DATABASE_UNREACHABLE" => "they get no connection, or lose it".into(),
-            "WRONG_DATABASE" => "their pools lead to another database than the agent's".into(),
-            "SETUP" => "their login lacks a right on the agent's tables, or no branch can be prepared".into(),
-            "25006" | "1290" | "1792" | "1836" => format!("it is read-only for them; {ELSEWHERE}"),
-            _ => "it lacks a resource, such as disk space or connections".to_owned(),
+    fn vote(&mut self, name: &Name, code: &str, now: Instant) {
+        let why = match code {
+            "BRANCH_MISSING" | "BRANCH_NOT_PREPARED" => {
+                "does not find their branches; some may still be connected to another server, such as a former primary"
+            }
+            "BRANCH_NOT_ALLOWED" => {
+                "may not finish their branches; make its login a member of the applications' role"
+            }
+            _ => return,
         };
-        self.add(
-            database,
-            format!("applications report failures ({code}): {meaning}"),
-            now,
-        );
+        let database = self.0.entry(name.clone()).or_default();
+        let why = format!("transactions abort because the agent {why}");
+        database.votes.add(why, (now, database.commits));
     }
 
-    fn add(&mut self, database: &Name, why: String, now: Instant) {
-        let recent = self.0.entry(database.clone()).or_default();
-        recent.times.push_front(now);
-        recent.times.truncate(ENOUGH);
-        (recent.since_commit, recent.why) = (recent.since_commit.saturating_add(1), why);
+    /// Takes a library's report. The database must be known, which bounds the list.
+    pub(crate) fn report(&mut self, name: &Name, client: &str, code: &str, now: Instant) {
+        let meaning = match code {
+            "LOGIN_REFUSED" => "the database refuses its login; correct its user or password",
+            "DATABASE_UNREACHABLE" => "it gets no connection, or loses it",
+            "WRONG_DATABASE" => "its pool leads to another database than the agent's",
+            "SETUP" => "its login lacks a right on the agent's tables, or no branch can be prepared",
+            "25006" | "1290" | "1792" | "1836" => {
+                "it writes in a read-only transaction, or is connected to a read-only server such as a former primary"
+            }
+            _ => "the database lacks a resource for it, such as disk space or connections",
+        };
+        let OfDatabase { commits, clients, .. } = self.0.entry(name.clone()).or_default();
+        let why = format!("the client {client} fails ({code}): {meaning}");
+        clients
+            .entry(client.to_owned())
+            .or_default()
+            .add(why, (now, *commits));
+        let quietest = clients.iter().min_by_key(|(_, recent)| recent.failures[0]);
+        if let Some((quietest, _)) = quietest.filter(|_| clients.len() > MAX_CLIENTS) {
+            clients.remove(&quietest.clone());
+        }
     }
 
     /// Keeps only the failures that the agent does not explain itself, so that they do not outlast an outage.
@@ -90,15 +120,23 @@ impl Failures {
         self.0.retain(|name, _| is_unexplained(name));
     }
 
-    pub(crate) fn of(&self, database: &Name, now: Instant) -> Option<&str> {
-        let recent = self.0.get(database)?;
-        let ages = [*recent.times.get(ENOUGH - 1)?, recent.times[0]].map(|at| now - at);
-        let within = |limits: [Duration; 2]| ages[0] < limits[0] && ages[1] < limits[1];
-        (within(FREQUENT) || recent.since_commit >= ENOUGH && within(UNBROKEN)).then_some(&recent.why)
+    /// Why nothing commits in this database, if its agent has refused every recent transaction.
+    pub(crate) fn of_database(&self, name: &Name, now: Instant) -> Option<&str> {
+        let OfDatabase { commits, votes, .. } = self.0.get(name)?;
+        votes.is_unbroken(*commits, now).then_some(&votes.why)
+    }
+
+    /// What fails for some of this database's clients. It says nothing about the others.
+    pub(crate) fn of_clients(&self, name: &Name, now: Instant) -> impl Iterator<Item = &str> {
+        self.0.get(name).into_iter().flat_map(move |database| {
+            let votes = Some(&database.votes).filter(|_| self.of_database(name, now).is_none());
+            let is_shown =
+                move |one: &&Recent| one.is_within(FREQUENT, now) || one.is_unbroken(database.commits, now);
+            let all = votes.into_iter().chain(database.clients.values());
+            all.filter(is_shown).map(|one| &*one.why)
+        })
     }
 }
-
-const ELSEWHERE: &str = "some may still be connected to another server, such as a former primary";
 
 #[cfg(test)]
 mod tests {
@@ -117,16 +155,38 @@ mod tests {
             (&[0, 30, 60], false, 120, false),
             (&[0, 400, 800], false, 800, false),
         ] {
-            let mut failures = Failures::default();
+            let [mut reports, mut votes] = [Failures::default(), Failures::default()];
             for second in seconds {
-                failures.report(&name, "25006", at(*second));
+                reports.report(&name, "a", "25006", at(*second));
+                reports.report(&name, &format!("once-{second}"), "25006", at(*second));
+                votes.vote(&name, "BRANCH_MISSING", at(*second));
             }
-            failures.0.get_mut(&name).unwrap().since_commit *= usize::from(!has_committed);
+            let shown = [reports, votes].map(|mut failures| {
+                failures.0.get_mut(&name).unwrap().commits += u64::from(has_committed);
+                let is_down = failures.of_database(&name, at(now)).is_some();
+                (is_down, failures.of_clients(&name, at(now)).count())
+            });
+            let of_votes = (is_shown && !has_committed, (is_shown && has_committed).into());
             assert_eq!(
-                failures.of(&name, at(now)).is_some(),
-                is_shown,
+                shown,
+                [(false, is_shown.into()), of_votes],
                 "{seconds:?} at {now}"
             );
         }
+    }
+
+    #[test]
+    fn clients_that_have_gone_make_room_for_one_that_keeps_failing() {
+        let (name, start, mut failures) = (Name::new("orders").unwrap(), Instant::now(), Failures::default());
+        let at = |ms| start + Duration::from_millis(ms);
+        for ms in 0..200 {
+            failures.report(&name, &ms.min(197).to_string(), "LOGIN_REFUSED", at(ms));
+        }
+        assert_eq!(failures.0[&name].clients.len(), MAX_CLIENTS);
+        let shown = Vec::from_iter(failures.of_clients(&name, at(200)));
+        assert!(
+            matches!(shown[..], [one] if one.contains("client 197 ")),
+            "{shown:?}"
+        );
     }
 }

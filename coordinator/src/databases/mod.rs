@@ -7,8 +7,11 @@ pub(crate) mod failures;
 mod lookups;
 pub(crate) mod wait_graph;
 
+use std::collections::BTreeMap;
+
 use covenant_agent::{Abandoned, LostTail};
-use covenant_losses::Claims;
+use covenant_losses::{Claims, OtherLogs};
+use covenant_rules::{Lineage, Name};
 
 use agents::Agents;
 pub(crate) use agents::{
@@ -24,6 +27,9 @@ pub(crate) struct Databases {
     pub(crate) abandoned: Abandoned,
     pub(crate) lost_tail: LostTail,
     pub(crate) claims: Claims,
+    pub(crate) other_logs: OtherLogs,
+    /// The identities that lacked no commit when they came to take a name from another, as a schema does that was renamed.
+    pub(crate) whole_copies: BTreeMap<Name, Lineage>,
     pub(crate) lookups: Lookups,
     pub(crate) waits: Waits,
 }

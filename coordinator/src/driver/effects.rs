@@ -120,7 +120,7 @@ impl Driver {
     pub(super) fn update_phase(&mut self) {
         let phase = if self.machine.is_suspect() {
             Phase::Suspect
-        } else if self.machine.drained().any(|whom| whom.is_none()) {
+        } else if self.storage.journal.is_gone() || self.machine.drained().any(|whom| whom.is_none()) {
             Phase::Drained
         } else if self.storage.room.is_full() {
             Phase::DiskFull
@@ -160,6 +160,12 @@ impl Driver {
     }
 
     fn alarm(&mut self, alarm: &Alarm) {
+        let is_whole = |name| self.databases.whole_copies.contains_key(name);
+        let is_about_name = alarm.code == AlarmCode::LineageChanged && alarm.xid.is_none();
+        if is_about_name && alarm.participant.as_ref().is_some_and(is_whole) {
+            return;
+        }
+        *self.operators.tally.alarms.entry(alarm.code).or_default() += 1;
         if let Some(held_back) = self
             .operators
             .lines

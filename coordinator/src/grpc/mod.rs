@@ -23,6 +23,7 @@ use covenant_codec::MAX_FRAME_BYTES;
 use covenant_net::limits::{MAX_HEALTH_REQUEST_BYTES, MAX_UNFINISHED_HEALTH_BYTES};
 use covenant_net::{Gate, Visitor};
 use covenant_proto::v1::action_service_server::ActionServiceServer;
+use covenant_proto::v1::admission_service_server::AdmissionServiceServer;
 use covenant_proto::v1::agent_service_server::AgentServiceServer;
 use covenant_proto::v1::cluster_service_server::ClusterServiceServer;
 use covenant_proto::v1::database_service_server::DatabaseServiceServer;
@@ -86,6 +87,7 @@ pub(crate) async fn serve(
     // Both servers use this one service, so that its sessions get their ids from one counter.
     let participants = participants(&config, handle.clone());
     let agents = AgentServiceServer::new(agent_service::AgentApi(handle.clone()));
+    let admission = AdmissionServiceServer::new(databases::admission_service::AdmissionApi(handle.clone()));
     let locks = LockServiceServer::new(lock_service::LockApi(handle.clone()));
     let inventory = InventoryServiceServer::new(inventory_service::InventoryApi(handle.clone()));
     let unread = Unread::new(MAX_UNREAD_PAGE_BYTES);
@@ -108,6 +110,7 @@ pub(crate) async fn serve(
         .add_service(agents.clone())
         .add_service(locks.clone())
         .add_service(inventory.clone())
+        .add_service(admission.clone())
         .add_service(history.clone())
         .serve_with_incoming(local_agents::Incoming::new(arrivals));
     let server = Server::builder()
@@ -132,6 +135,7 @@ pub(crate) async fn serve(
         .add_service(agents)
         .add_service(locks)
         .add_service(inventory)
+        .add_service(admission)
         .add_service(LossServiceServer::new(loss_service::LossApi(handle.clone())))
         .add_service(DatabaseServiceServer::new(DatabaseApi(handle.clone())))
         .add_service(FailureServiceServer::new(DatabaseApi(handle.clone())))

@@ -89,7 +89,6 @@ impl Tally {
             match effect {
                 Effect::Append { record, .. } => self.record(record),
                 Effect::Send { message, .. } => self.message(is_tick, message),
-                Effect::Alarm(alarm) => *self.alarms.entry(alarm.code).or_default() += 1,
                 Effect::Reply {
                     reply: Reply::Refused(why),
                     ..

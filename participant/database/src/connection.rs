@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use covenant_agent::xa::XaId;
 use covenant_rules::Decision;
+use mysql_async::prelude::Queryable;
 
 use crate::prepared::Prepared;
 use crate::{Checked, Error, mysql, postgres};
@@ -67,7 +68,7 @@ impl Database {
     }
 
     /// Opens the first connection of a session: checks the database, and creates the agent's tables if they are missing.
-    /// It creates them only if the name `is_new`. Otherwise the database may be about to be restored, and must not get another identity.
+    /// It creates them only if no database holds the name. Otherwise the database may be about to be restored, and must not get another identity.
     pub(crate) async fn open(&self, is_new: bool) -> Result<Connection, Error> {
         match &self.kind {
             Kind::Postgres(server) => in_time(server.open(is_new)).await.map(Connection::Postgres),
@@ -93,7 +94,7 @@ impl Database {
 
 pub(crate) enum Connection {
     Postgres(postgres::Connection),
-    MySql(mysql_async::Conn),
+    MySql(mysql::Link),
 }
 
 impl Connection {
@@ -115,6 +116,39 @@ impl Connection {
         match self {
             Self::Postgres(connection) => in_time(connection.rows(statement)).await,
             Self::MySql(connection) => in_time(mysql::rows(connection, statement)).await,
+        }
+    }
+
+    /// Runs several statements, and fails if one does.
+    pub(crate) async fn execute(&mut self, statements: &str) -> Result<(), Error> {
+        match self {
+            Self::Postgres(_) => self.rows(statements).await.map(drop),
+            Self::MySql(connection) => in_time(async { Ok(connection.query_drop(statements).await?) }).await,
+        }
+    }
+
+    /// Runs `work` in a transaction, which commits if it succeeds.
+    pub(crate) async fn in_transaction<T>(
+        &mut self,
+        work: impl AsyncFnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.rows("BEGIN").await?;
+        let result = work(self).await;
+        if !matches!(result, Err(Error::Unavailable(_))) {
+            // A connection that may still be in a transaction must end the session.
+            let ended = self
+                .rows(if result.is_ok() { "COMMIT" } else { "ROLLBACK" })
+                .await;
+            ended.map_err(|error| Error::Unavailable(error.to_string()))?;
+        }
+        result
+    }
+
+    /// Whether a dump has replaced the marks, and not yet the proofs. PostgreSQL's dumps drop all tables first.
+    pub(crate) async fn is_loading_dump(&mut self) -> Result<bool, Error> {
+        match self {
+            Self::Postgres(_) => Ok(false),
+            Self::MySql(_) => Ok(!self.rows(mysql::LOADING).await?.is_empty()),
         }
     }
 

@@ -10,6 +10,7 @@ use covenant_agent::{BranchId, Undecided, Verdict};
 use covenant_client::{Link, Refusal, RefusalKind};
 use covenant_codec::ids;
 use covenant_participant::waits::{self, LockWaits};
+use covenant_proto::v1::admission_service_client::AdmissionServiceClient;
 use covenant_proto::v1::agent_service_client::AgentServiceClient;
 use covenant_proto::v1::history_service_client::HistoryServiceClient;
 use covenant_proto::v1::inventory_service_client::InventoryServiceClient;
@@ -201,6 +202,28 @@ impl Coordinator {
             }
         };
         self.call(tolerant).await
+    }
+
+    /// Whether a database holds the agent's name. An older coordinator does not say.
+    pub(crate) async fn is_name_held(&self) -> Result<bool, Error> {
+        let (mut service, database) = (
+            AdmissionServiceClient::new(self.channel.clone()),
+            self.name.to_string(),
+        );
+        let call = service.get_holder(self.request(v1::GetHolderRequest { database }));
+        Ok(self
+            .call_if_known(call)
+            .await?
+            .is_some_and(|holder| holder.identity.is_some()))
+    }
+
+    pub(crate) async fn report_other_logs(&self, logs: Vec<v1::OtherLog>) -> Result<(), Error> {
+        let (mut service, database) = (
+            AdmissionServiceClient::new(self.channel.clone()),
+            self.name.to_string(),
+        );
+        let call = service.report_other_logs(self.request(v1::ReportOtherLogsRequest { database, logs }));
+        self.call_if_known(call).await.map(drop)
     }
 
     pub(crate) async fn commits(

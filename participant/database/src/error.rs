@@ -48,10 +48,15 @@ pub enum Error {
 impl Error {
     pub(crate) fn tables_missing() -> Self {
         Self::Stored(
-            "the database lacks the agent's tables, although transactions have committed under this name; correct the URL or \
-             restore the database. To begin again without those commits, run `covenant participant retire NAME`"
+            "the database lacks the agent's tables, although it had them when it last joined; correct the URL or \
+             restore the database. To begin again without its commits, run `covenant participant retire NAME`"
                 .into(),
         )
+    }
+
+    pub(crate) fn unless_unchanged(is_unchanged: bool) -> Result<(), Self> {
+        let why = "the agent's tables were replaced with other or older ones while it was running";
+        is_unchanged.then_some(()).ok_or_else(|| Self::Stored(why.into()))
     }
 
     pub(crate) fn of_panic(panic: &(dyn Any + Send)) -> Self {

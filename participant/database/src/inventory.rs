@@ -21,6 +21,8 @@ pub(crate) struct Servers<'a> {
     pub(crate) position: Lsn,
     /// The coordinator's clock.
     pub(crate) now: UnixMillis,
+    /// Gets the branches of the coordinator's own log whose proofs were found.
+    pub(crate) proven: &'a mut Vec<BranchId>,
 }
 
 fn listed(commit: &ListedCommit) -> Option<Commit> {
@@ -49,7 +51,13 @@ impl Sources<Error> for Servers<'_> {
 
     async fn proofs(&mut self, log: Lineage, branches: &[BranchId]) -> Result<(Vec<bool>, Marks), Error> {
         let tables = Tables { log, ..self.tables };
-        tables.proofs(self.connection, branches).await
+        let (found, marks) = tables.proofs(self.connection, branches).await?;
+        let proven = branches
+            .iter()
+            .zip(&found)
+            .filter(|(_, found)| **found && log == self.tables.log);
+        self.proven.extend(proven.map(|(branch, _)| branch.clone()));
+        Ok((found, marks))
     }
 
     async fn has_any_proof(&mut self, log: Lineage) -> Result<bool, Error> {

@@ -4,10 +4,11 @@
 
 use std::time::Duration;
 
+use covenant_agent::BranchId;
 use covenant_agent::inventory::{Found, Inventory};
 use covenant_agent::xa::Tag;
 use covenant_codec::frame;
-use covenant_proto::v1::{JoinRequest, JoinResponse};
+use covenant_proto::v1::{JoinRequest, JoinResponse, OtherLog};
 use covenant_rules::{Floor, Hello, Incarnation, Lineage, Lsn, Seen, Xid};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -17,7 +18,7 @@ use crate::connection::Connection;
 use crate::coordinator::{CALL_TIMEOUT, Coordinator, Log};
 use crate::inventory::Servers;
 use crate::tables::{self, Start, Tables};
-use crate::{Database, Error};
+use crate::{Database, Error, other_logs};
 
 /// The most frames that wait to be sent. Beyond it the session ends, and the coordinator repeats what is due.
 const MAX_UNSENT_FRAMES: usize = 1_024;
@@ -49,6 +50,10 @@ pub(crate) struct Joined {
     pub(crate) former: Vec<Lineage>,
     pub(crate) identity: Lineage,
     pub(crate) start: Start,
+    /// The branches whose proofs the inventory found.
+    pub(crate) proven: Vec<BranchId>,
+    /// The marks of other logs, as they were reported.
+    pub(crate) other_logs: Vec<OtherLog>,
     pub(crate) connection: Connection,
     /// The server that the connection leads to.
     pub(crate) instance: Vec<Vec<String>>,
@@ -69,12 +74,19 @@ pub(crate) async fn join(
     if log.is_joined && memory.own.is_none() {
         return Err(Error::Replaced);
     }
-    let mut connection = database.open(log.acknowledged.is_none()).await?;
+    let is_new = log.acknowledged.is_none() && !coordinator.is_name_held().await?;
+    let mut connection = database.open(is_new).await?;
     let tables = Tables {
         tag: Tag::of(coordinator.name.as_str()),
         log: log.lineage,
     };
-    let (hello, is_old_copy) = hello(&mut connection, coordinator, tables, &log, memory).await?;
+    let Greeting {
+        hello,
+        is_old_copy,
+        compared,
+        proven,
+    } = greeting(&mut connection, coordinator, tables, (&log, is_new), memory).await?;
+    let other_logs = other_logs::report(&mut connection, coordinator, tables, log.now).await?;
     let (outbound, frames) = mpsc::channel(MAX_UNSENT_FRAMES);
     let greeting = JoinRequest {
         hello: Some(frame::hello(&hello)),
@@ -102,12 +114,18 @@ pub(crate) async fn join(
     // An earlier session may have ended while a commit was waiting for a standby.
     tables.wait_for_standbys(&mut connection).await?;
     let start = tables.own_start(&mut connection, hello.incarnation).await?;
+    // A dump may have been loaded since the inventory began.
+    Error::unless_unchanged(compared.is_none_or(|then| {
+        then.position <= start.position && then.marks.low_water <= start.marks.low_water
+    }))?;
     let instance = connection.instance().await?;
     Ok(Joined {
         tables,
         former: log.former,
         identity: hello.lineage,
         start,
+        proven,
+        other_logs,
         connection,
         instance,
         outbound,
@@ -116,14 +134,22 @@ pub(crate) async fn join(
     })
 }
 
-/// Also returns whether the database is an old copy.
-async fn hello(
+/// A Hello, and what the inventory before it has seen.
+struct Greeting {
+    hello: Hello,
+    is_old_copy: bool,
+    /// The agent's row before the inventory.
+    compared: Option<Start>,
+    proven: Vec<BranchId>,
+}
+
+async fn greeting(
     connection: &mut Connection,
     coordinator: &Coordinator,
     tables: Tables,
-    log: &Log,
+    (log, is_new): (&Log, bool),
     memory: &mut Memory,
-) -> Result<(Hello, bool), Error> {
+) -> Result<Greeting, Error> {
     let (server, lineage) = tables::describe(connection).await?;
     memory.server = server;
     let last = tables.start(connection).await?;
@@ -133,7 +159,7 @@ async fn hello(
         return Err(Error::Replaced);
     }
     let low_water = last.map(|start| start.marks.low_water).unwrap_or_default();
-    let copy = (lineage, low_water, log.acknowledged);
+    let (copy, mut proven) = ((lineage, low_water, log.acknowledged), Vec::new());
     let found = match memory.old_copy {
         Some((same, at)) if same == copy && at.elapsed() < INVENTORY_PERIOD => Found::OldCopy,
         _ => {
@@ -150,6 +176,7 @@ async fn hello(
                 identity: lineage,
                 position: last.map_or(0, |start| start.position),
                 now: log.now,
+                proven: &mut proven,
             };
             let found = inventory.take(&mut servers).await?;
             memory.old_copy = (found == Found::OldCopy).then(|| (copy, Instant::now()));
@@ -159,7 +186,11 @@ async fn hello(
     let start = match own {
         Some(start) => start,
         // A dump may be loading, and would fail on a row of the agent's.
-        None if last.is_none() && found == Found::OldCopy => return Err(Error::tables_missing()),
+        None if last.is_none()
+            && (found == Found::OldCopy || !is_new && !Tables::has_any_row(connection).await?) =>
+        {
+            return Err(Error::tables_missing());
+        }
         None => tables.raise_incarnation(connection, last).await?,
     };
     memory.own = Some(start.incarnation);
@@ -181,5 +212,10 @@ async fn hello(
         positions: vec![position],
         supports_presumed_commit: false,
     };
-    Ok((hello, found == Found::OldCopy))
+    Ok(Greeting {
+        hello,
+        is_old_copy: found == Found::OldCopy,
+        compared: last,
+        proven,
+    })
 }

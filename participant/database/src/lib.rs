@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `supervisor` | opens one session after another, and stands by while another agent has the name |
 //! | `joining`, `inventory` | raise the incarnation and say Hello; first gather the facts that show lost commits |
+//! | `other_logs` | reports what the database remembers of a log that may be lost |
 //! | `lookups` | finds proofs and keys for an operator, and corrects the keys of settled losses |
 //! | `session` | runs the state machine, combines its requests into statements, and tests that the database can commit |
 //! | `locked_out` | finishes decided branches while the agent's tables are locked |
@@ -31,6 +32,7 @@ mod joining;
 mod locked_out;
 mod lookups;
 mod mysql;
+mod other_logs;
 mod own;
 mod postgres;
 mod prepared;

@@ -68,6 +68,12 @@ impl Tables {
         format!("tag = '{}' AND log = '{:032x}'", self.tag, self.log.0)
     }
 
+    /// The tag of a second row, whose `log_position` is the time when the marks were last stored. A new column would keep
+    /// older agents out, and a new table would not be replaced by an older dump.
+    pub(crate) fn clock_tag(self) -> String {
+        format!("t{:.11}", self.tag.to_string())
+    }
+
     pub(crate) async fn start(self, connection: &mut Connection) -> Result<Option<Start>, Error> {
         let (prefix, key) = (connection.prefix(), self.key());
         let columns = "incarnation, bits, log_position, low_counter, low_seq, promised_counter, promised_seq";
@@ -135,26 +141,16 @@ impl Tables {
         self,
         connection: &mut Connection,
         own: Incarnation,
-        mark: Floor,
-    ) -> Result<(), Error> {
-        let only_own = format!("AND incarnation = {} AND bits = {}", own.counter, own.bits);
-        self.raise(connection, "promised", mark, &only_own).await?;
-        self.own_start(connection, own).await.map(drop)
-    }
-
-    async fn raise(
-        self,
-        connection: &mut Connection,
-        which: &str,
         Floor { counter, seq }: Floor,
-        condition: &str,
     ) -> Result<(), Error> {
         let (prefix, key) = (connection.prefix(), self.key());
         let raise = format!(
-            "UPDATE {prefix}mark SET {which}_counter = {counter}, {which}_seq = {seq} \
-             WHERE {key} AND ({which}_counter, {which}_seq) < ({counter}, {seq}) {condition}"
+            "UPDATE {prefix}mark SET promised_counter = {counter}, promised_seq = {seq} \
+             WHERE {key} AND (promised_counter, promised_seq) < ({counter}, {seq}) AND incarnation = {} AND bits = {}",
+            own.counter, own.bits
         );
-        connection.rows(&raise).await.map(drop)
+        connection.rows(&raise).await?;
+        self.own_start(connection, own).await.map(drop)
     }
 
     /// Returns when PostgreSQL's synchronous standbys have everything that is visible now. They get the log in order, so
@@ -170,18 +166,47 @@ impl Tables {
         Ok(())
     }
 
-    /// Raises the stored position and low-water mark.
-    pub(crate) async fn store_progress(
+    /// Keeps the row and its table as they are, until the open transaction ends.
+    pub(crate) async fn lock(self, connection: &mut Connection) -> Result<(), Error> {
+        let mut lock = format!(
+            "SELECT 1 FROM {}mark WHERE {} FOR UPDATE",
+            connection.prefix(),
+            self.key()
+        );
+        if let Connection::Postgres(_) = connection {
+            // A restore may hold the other tables and wait for this one. The server would end the deadlock after a
+            // second, perhaps by cancelling the restore.
+            lock += "; SET LOCAL lock_timeout = 500";
+        }
+        connection.rows(&lock).await.map(drop)
+    }
+
+    /// Raises the position and the low-water mark, and notes the time. The row must be locked.
+    pub(crate) async fn store(
         self,
         connection: &mut Connection,
-        (position, low_water): (Lsn, Floor),
+        (position, Floor { counter, seq }): (Lsn, Floor),
+        now: UnixMillis,
     ) -> Result<(), Error> {
-        self.raise(connection, "low", low_water, "").await?;
-        let (prefix, key) = (connection.prefix(), self.key());
-        let raise = format!(
-            "UPDATE {prefix}mark SET log_position = {position} WHERE {key} AND log_position < {position}"
+        let (prefix, key, clock, log) = (connection.prefix(), self.key(), self.clock_tag(), self.log.0);
+        let or_else = match connection {
+            Connection::Postgres(_) => "ON CONFLICT (tag, log) DO UPDATE SET",
+            Connection::MySql(_) => "ON DUPLICATE KEY UPDATE",
+        };
+        let write = format!(
+            "UPDATE {prefix}mark SET low_counter = {counter}, low_seq = {seq} \
+             WHERE {key} AND (low_counter, low_seq) < ({counter}, {seq}); \
+             UPDATE {prefix}mark SET log_position = {position} WHERE {key} AND log_position < {position}; \
+             INSERT INTO {prefix}mark (tag, log, incarnation, bits, log_position) \
+             VALUES ('{clock}', '{log:032x}', 0, 0, {now}) {or_else} log_position = {now}"
         );
-        connection.rows(&raise).await.map(drop)
+        connection.execute(&write).await
+    }
+
+    /// Whether any agent has a row. The table is empty only before the first start, and while a dump is being loaded.
+    pub(crate) async fn has_any_row(connection: &mut Connection) -> Result<bool, Error> {
+        let read = format!("SELECT 1 FROM {}mark LIMIT 1", connection.prefix());
+        Ok(!connection.rows(&read).await?.is_empty())
     }
 
     /// Says for each of these branches whether it has a proof. The marks are of the same snapshot.
@@ -203,14 +228,13 @@ impl Tables {
         ))
     }
 
-    /// Deletes proofs. The mark commits first, so no snapshot lacks both a proof and the mark that explains it (A10).
+    /// Deletes proofs. The mark must be stored first, so that no snapshot lacks both a proof and the mark that explains it
+    /// (A10).
     pub(crate) async fn delete_proofs(
         self,
         connection: &mut Connection,
-        mark: Floor,
         branches: &[BranchId],
     ) -> Result<(), Error> {
-        self.raise(connection, "low", mark, "").await?;
         for chunk in branches.chunks(DELETE_CHUNK) {
             connection.delete_proofs(&self.ids(chunk)).await?;
         }

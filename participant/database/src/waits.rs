@@ -41,7 +41,7 @@ struct Open {
 
 enum Server {
     Postgres(covenant_postgres::Connection),
-    MySql(mysql_async::Conn, mysql::Waits),
+    MySql(mysql::Link, mysql::Waits),
 }
 
 impl Watcher {

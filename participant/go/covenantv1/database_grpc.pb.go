@@ -347,7 +347,7 @@ const (
 // What a library says about failures that no agent can see.
 type FailureServiceClient interface {
 	// Says that a database has failed a transaction for a cause that is not the transaction's own. `covenant status` shows
-	// repeated failures. Nothing is stored.
+	// repeated failures of one client. The header covenant-program may give the name of its program. Nothing is stored.
 	ReportFailure(ctx context.Context, in *ReportFailureRequest, opts ...grpc.CallOption) (*ReportFailureResponse, error)
 }
 
@@ -376,7 +376,7 @@ func (c *failureServiceClient) ReportFailure(ctx context.Context, in *ReportFail
 // What a library says about failures that no agent can see.
 type FailureServiceServer interface {
 	// Says that a database has failed a transaction for a cause that is not the transaction's own. `covenant status` shows
-	// repeated failures. Nothing is stored.
+	// repeated failures of one client. The header covenant-program may give the name of its program. Nothing is stored.
 	ReportFailure(context.Context, *ReportFailureRequest) (*ReportFailureResponse, error)
 	mustEmbedUnimplementedFailureServiceServer()
 }

@@ -77,12 +77,13 @@ func (Settlement) EnumDescriptor() ([]byte, []int) {
 	return file_covenant_v1_loss_proto_rawDescGZIP(), []int{0}
 }
 
-// A committed transaction that one database lacks, or a span of time in which it may lack some that cannot be named.
+// A committed transaction that one database lacks or may lack, a span of time in which it may lack some that cannot be
+// named, or an earlier log that the coordinator lacks.
 type Loss struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The transaction's id, or a name for the span.
+	// The transaction's id, or a name for the span or the log.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// The database that lacks it.
+	// The database that lacks it; empty for a log.
 	Database string `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
 	// The transaction's business key; empty if it had none, or if its library did not send it.
 	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
@@ -90,9 +91,10 @@ type Loss struct {
 	KeyDatabase string `protobuf:"bytes,4,opt,name=key_database,json=keyDatabase,proto3" json:"key_database,omitempty"`
 	// When the transaction was decided, or when the span begins; absent if a span's beginning is not known.
 	Time *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
-	// When the span ends; absent for a transaction.
+	// When the span or the log ends, or the deadline of a transaction that may be lost; absent for one that is lost.
 	Until *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=until,proto3" json:"until,omitempty"`
-	// All participants in which the transaction had to commit, sorted; empty for a span.
+	// All participants in which the transaction had to commit, sorted. If `until` is set, the databases that it was compared
+	// with.
 	Participants []string `protobuf:"bytes,7,rep,name=participants,proto3" json:"participants,omitempty"`
 	// A human-readable explanation.
 	Detail string `protobuf:"bytes,8,opt,name=detail,proto3" json:"detail,omitempty"`

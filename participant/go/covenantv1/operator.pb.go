@@ -35,7 +35,7 @@ const (
 	ServerState_SERVER_STATE_SERVING ServerState = 1
 	// The tail of its log was lost: it runs no new transaction, and presumes no abort.
 	ServerState_SERVER_STATE_SUSPECT ServerState = 2
-	// Drained by an operator: running transactions finish, and no new one is run.
+	// Drained by an operator, or because its data directory is gone: running transactions finish, and no new one is run.
 	ServerState_SERVER_STATE_DRAINED ServerState = 3
 	// The disk of its log is full. No new transaction runs until there is free space.
 	ServerState_SERVER_STATE_DISK_FULL ServerState = 4

@@ -179,7 +179,10 @@ impl Directory {
         let (client, database, code) = (self.client.clone(), database.to_owned(), code.to_owned());
         let request = v1::ReportFailureRequest { database, code };
         let call = move |channel, until| {
-            let request = bounded(request.clone(), until);
+            let mut request = bounded(request.clone(), until);
+            if let Ok(program) = program_name().parse() {
+                request.metadata_mut().insert("covenant-program", program);
+            }
             async move { FailureServiceClient::new(channel).report_failure(request).await }
         };
         tokio::spawn(async move { drop(timeout(BRIEF_WAIT, client.link().ask(BRIEF_WAIT, call)).await) });
@@ -250,4 +253,11 @@ fn failure(name: &str, error: &covenant_client::Error) -> Error {
         WrongServer { .. } => Error::Setup(message),
         _ => Error::aborted("COORDINATOR_UNREACHABLE", message),
     }
+}
+
+/// The name of this program's file, with only characters that a header may have.
+fn program_name() -> String {
+    let path = std::env::current_exe().unwrap_or_default();
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.replace(|c: char| !c.is_ascii_graphic(), "_")
 }

@@ -12,6 +12,8 @@ const CANCELLED: [&str; 2] = ["57014", "1317"];
 /// The server is read-only, or cannot write to its disk. PostgreSQL says the latter with the classes 53 and 58.
 const SERVER_FAILURES: [&str; 8] = ["25006", "1021", "1026", "1030", "1114", "1290", "1792", "1836"];
 
+const LOGIN_REFUSED: &str = "LOGIN_REFUSED";
+
 /// Why a transaction that began without the coordinator cannot become global, although the coordinator answers now.
 const BEGUN_WITHOUT_LOG: &str =
     "the coordinator did not answer when its first branch began, so it cannot become global; run it again";
@@ -217,6 +219,7 @@ impl Error {
         };
         match self {
             Self::Statement { code, .. } => code.as_deref().filter(is_servers),
+            Self::Aborted { message, .. } if reason_in(message) == Some(LOGIN_REFUSED) => Some(LOGIN_REFUSED),
             _ => Some(self.reason())
                 .filter(|one| ["DATABASE_UNREACHABLE", "WRONG_DATABASE", "SETUP"].contains(one)),
         }
@@ -271,6 +274,14 @@ impl Error {
 
     pub(crate) fn unreachable(database: &str, why: impl Display) -> Self {
         let message = format!("the connection to {database} failed: {why}; check the database and its pool");
+        Self::aborted("DATABASE_UNREACHABLE", message)
+    }
+
+    /// Callers see the same code as for any other connection that fails.
+    pub(crate) fn login_refused(database: &str, why: impl Display) -> Self {
+        let message = format!(
+            "the connection to {database} failed: {why}; correct the pool's user or password [{LOGIN_REFUSED}]"
+        );
         Self::aborted("DATABASE_UNREACHABLE", message)
     }
 

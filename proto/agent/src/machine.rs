@@ -119,6 +119,12 @@ impl Agent {
         &self.findings
     }
 
+    /// The committed branches whose proofs it has read and not deleted, each with its attempt.
+    #[must_use]
+    pub fn proven(&self) -> &BTreeMap<BranchId, Xid> {
+        &self.proven
+    }
+
     /// Whether a job waits for [`Event::Retry`].
     #[must_use]
     pub fn wants_retry(&self) -> bool {

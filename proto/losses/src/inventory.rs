@@ -147,6 +147,12 @@ impl Inventory {
         }
     }
 
+    /// Whether the database certainly has every commit that was acknowledged under its name.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.missing.is_empty() && !self.lacks_newest && self.known_since.is_none()
+    }
+
     /// Names the state that the database went back to.
     fn mark(&self) -> String {
         format!("{}.{}", self.low_water.counter, self.low_water.seq)

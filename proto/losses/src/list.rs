@@ -20,6 +20,12 @@ pub(crate) const MAX_LOSSES: usize = 100_000;
 /// Begins the id of a span whose transactions did not fit into the list.
 pub(crate) const UNLISTED: &str = "unlisted-";
 
+/// Begins the id of a span in which a database may have lost commits together with the log.
+pub(crate) const OLDER: &str = "older-";
+
+/// Begins the id of the entry for a log that this one has replaced. It names no database.
+pub(crate) const REPLACED: &str = "log-";
+
 /// The losses of all databases, including the settled ones.
 #[derive(Clone, Debug, Default)]
 pub struct Losses {
@@ -129,6 +135,14 @@ impl Losses {
         own.filter_map(|(_, one)| one.loss.as_ref().filter(|_| !one.settled))
     }
 
+    /// The records whose ids begin like this.
+    pub(crate) fn with_id(&self, prefix: String) -> impl Iterator<Item = &LossRecord> {
+        let later = self.entries.range((prefix.clone(), String::new())..);
+        later
+            .take_while(move |((id, _), _)| id.starts_with(&prefix))
+            .map(|(_, one)| one)
+    }
+
     /// What may be done with a branch. One that comes back after its loss was settled is left to an operator.
     #[must_use]
     pub fn verdict(&self, name: &Name, branch: &BranchId, view: &View) -> Verdict {
@@ -158,8 +172,11 @@ impl Losses {
             .next();
         let exact = next.filter(|[name, lost, _]| name == database.as_str() && lost == key);
         exact.map(|[.., id]| id.as_str()).or_else(|| {
-            let later = self.open_from(Bound::Included((UNLISTED.to_owned(), String::new())));
-            let mut spans = later.take_while(|one| one.id.starts_with(UNLISTED));
+            let spans = [OLDER, UNLISTED].map(|prefix| self.with_id(prefix.to_owned()));
+            let mut spans = spans
+                .into_iter()
+                .flatten()
+                .filter_map(|one| one.loss.as_ref().filter(|_| !one.settled));
             Some(&*spans.find(|one| one.database == database.as_str())?.id)
         })
     }

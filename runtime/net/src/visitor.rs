@@ -66,6 +66,11 @@ impl Visitor {
         self.control.admit();
     }
 
+    /// Where the connection comes from.
+    pub fn address(&self) -> SocketAddr {
+        self.remote
+    }
+
     /// Whether the connection has TLS.
     pub fn has_tls(&self) -> bool {
         self.chain.is_some()

@@ -84,7 +84,7 @@ pub struct Options {
     /// Run a bank on the applications' own SQL instead of the ledgers.
     #[arg(long, conflicts_with_all = ["kill", "pause", "cut", "disk_full", "clock", "namespaces", "restore", "participants", "ledgers", "callers", "margin_ms"])]
     pub databases: bool,
-    /// With --databases, cause failovers, restores and clock jumps instead, and repair them as the runbook says.
+    /// With --databases, cause failovers, restores, lost hosts and clock jumps instead, and repair them as the runbook says.
     #[arg(long, requires = "databases", conflicts_with = "etcd")]
     pub accidents: bool,
     /// With --databases, also use the MySQL server in this directory.

@@ -93,26 +93,75 @@ impl Dump {
     /// Dumps a database that may be in use.
     pub async fn of(database: &Database) -> Result<Self> {
         let directory = scratch()?;
-        let dump =
-            with_programs(r#"pg_dump --no-sync --file dump.sql "$URL""#).env("URL", database.admin_url());
+        let dump = with_programs(r#"pg_dump --clean --if-exists --no-sync --file dump.sql "$URL""#)
+            .env("URL", database.admin_url());
         dump.dir(directory.path()).exits(0).await?;
         Ok(Self(directory))
     }
 
     /// Drops the database, which must have nothing prepared, and loads the dump into a new one.
     pub async fn restore(&self, database: &Database) -> Result<()> {
+        Self::recreate(database).await?;
+        self.load(database).await
+    }
+
+    /// Replaces the database with an empty one, which ends its connections.
+    pub async fn recreate(database: &Database) -> Result<()> {
         let mut server = database.clone();
         server.name = "postgres".into();
         server
             .admin(&format!("DROP DATABASE {} WITH (FORCE)", database.name))
             .await?;
-        server.another(&database.name).await?;
+        server.another(&database.name).await.map(drop)
+    }
+
+    /// Replaces the database's tables, and breaks no connection.
+    pub async fn load(&self, database: &Database) -> Result<()> {
         let load = with_programs(r#"psql -X -1 -v ON_ERROR_STOP=1 -f dump.sql "$URL""#);
         load.env("URL", database.admin_url())
             .dir(self.0.path())
             .exits(0)
             .await
             .map(drop)
+    }
+}
+
+/// The tables of a MySQL or MariaDB database, in another schema of its server. It needs no client program.
+pub struct SchemaCopy {
+    /// The other schema.
+    pub schema: Database,
+    /// Sorted, as in a dump.
+    pub tables: Vec<String>,
+}
+
+impl SchemaCopy {
+    /// Copies a database that no application is using. The proofs are copied before the marks, so that the marks explain
+    /// every proof that the agent has deleted.
+    pub async fn of(database: &Database, name: &str) -> Result<Self> {
+        database.admin(&format!("DROP DATABASE IF EXISTS {name}")).await?;
+        let schema = database.another(name).await?;
+        let tables = database.rows("SHOW TABLES").await?.concat();
+        for table in &tables {
+            let create = format!("CREATE TABLE {table} LIKE {}.{table}", database.name);
+            schema.admin(&create).await?;
+        }
+        for table in tables.iter().rev() {
+            let fill = format!("INSERT INTO {table} SELECT * FROM {}.{table}", database.name);
+            schema.admin(&fill).await?;
+        }
+        Ok(Self { schema, tables })
+    }
+
+    /// Replaces these tables one by one, with the statements of a dump.
+    pub async fn load(&self, database: &Database, tables: &[String]) -> Result<()> {
+        for table in tables {
+            let copy = format!("{}.{table}", self.schema.name);
+            let load = format!(
+                "DROP TABLE {table}; CREATE TABLE {table} LIKE {copy}; INSERT INTO {table} SELECT * FROM {copy}"
+            );
+            database.admin(&load).await?;
+        }
+        Ok(())
     }
 }
 

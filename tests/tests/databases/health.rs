@@ -1,7 +1,7 @@
 //! `status` is green only while a transaction would commit, and the agent is in nobody's way (A19 to A21).
 
 use covenant_tests::chaos::clock::{self, Clock};
-use covenant_tests::databases::{Database, Databases, Kind, Setup, Standby, USER};
+use covenant_tests::databases::{Database, Databases, Kind, ORDERS, PASSWORD, STOCK, Setup, Standby, USER};
 use covenant_tests::prelude::*;
 
 use crate::agent::{LONG, create_tables, hold, insert};
@@ -49,9 +49,7 @@ async fn a20_what_only_new_connections_or_writes_meet_is_shown_until_it_ends() -
     for database in [orders, stock] {
         shows(&databases, database, "its agent is not connected").await?;
     }
-    // Otherwise the agent first tries TLS, and that try may still hold the last free connection when the second one comes.
-    let plain = format!("{}?ssl-mode=DISABLED", stock.named_url());
-    let _agents = databases.agent_command(&[orders]).arg(plain).spawn()?;
+    let _agents = databases.agent_command(&databases.both()).spawn()?;
     databases.shows(0, "status", "needs=[]").await?;
     let read_only = match stock.kind {
         Kind::Mariadb => "tx_read_only",
@@ -152,6 +150,43 @@ async fn a20_the_agent_follows_a_switch_over_and_shows_applications_that_do_not(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a20_a_client_with_an_old_password_or_a_read_only_transaction_is_named_and_its_database_is_up()
+-> Result<()> {
+    let databases = Databases::start().await?;
+    create_tables(&databases).await?;
+    let old = mysql_async::Pool::from_url(databases.stock.url().replace(&format!(":{PASSWORD}@"), ":old@"))?;
+    let forgotten = covenant_sql::Covenant::builder(databases.client().clone())
+        .postgres(ORDERS, databases.orders.postgres_pool()?)
+        .mysql(STOCK, old)
+        .build()?;
+    let status = eventually(async || {
+        let tx = forgotten.begin();
+        let write = "SET TRANSACTION READ ONLY; INSERT INTO item VALUES (1)";
+        ensure!(tx.postgres(ORDERS).await?.batch_execute(write).await.is_err());
+        let refused = forgotten
+            .begin()
+            .mysql(STOCK)
+            .await
+            .err()
+            .context("it has logged in")?;
+        assert_eq!(refused.reason(), "DATABASE_UNREACHABLE");
+        let status = databases.json(1, "status").await?;
+        status.has("total_needs=2").map(|()| status)
+    })
+    .await?;
+    for (database, cause) in [(ORDERS, "read-only transaction"), (STOCK, "refuses its login")] {
+        let need = status.row("needs", &format!("code=CLIENT_FAILING participant={database}"))?;
+        contains(
+            need.text("detail")?,
+            &["the client databases-", " at 127.0.0.1", cause],
+        )?;
+    }
+    databases.json(0, "reconcile").await?.has("differences=[]")?;
+    commits(&databases, 1).await?;
+    databases.shows(0, "status", "needs=[]").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a19_neither_locked_tables_nor_a_single_connection_keep_a_branch_prepared() -> Result<()> {
     let mut databases = Databases::start().await?;
     create_tables(&databases).await?;
@@ -191,7 +226,7 @@ async fn a19_neither_locked_tables_nor_a_single_connection_keep_a_branch_prepare
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_idle_agent_sends_few_queries_on_few_connections() -> Result<()> {
+async fn an_idle_agent_sends_few_queries_on_few_connections_and_closes_them_properly() -> Result<()> {
     /// A lower rate than this is far below that of a busy agent, which is 14 or more.
     const MOST_PER_SECOND: u64 = 7;
     const COUNTED: Duration = Duration::from_secs(10);
@@ -199,15 +234,33 @@ async fn an_idle_agent_sends_few_queries_on_few_connections() -> Result<()> {
     create_tables(&databases).await?;
     futures_util::future::try_join_all((0..12).map(|item| commits(&databases, item))).await?;
     let [orders, stock] = databases.both();
-    let sent = async || {
-        let transactions = "SELECT xact_commit FROM pg_stat_database WHERE datname = 'orders'";
-        let questions = stock.rows("SHOW GLOBAL STATUS LIKE 'Questions'").await?;
-        anyhow::Ok([orders.value::<u64>(transactions).await?, questions[0][1].parse()?])
+    // PostgreSQL has that column since version 14.
+    let abandoned = "SELECT coalesce(to_jsonb(d) ->> 'sessions_abandoned', '0') FROM pg_stat_database d WHERE datname = 'orders'";
+    let (mut of_orders, mut of_stock) = (orders.admin_session().await?, stock.admin_session().await?);
+    let counts =
+        "SHOW GLOBAL STATUS WHERE Variable_name IN ('Aborted_clients', 'Aborted_connects', 'Questions')";
+    let transactions = "SELECT xact_commit FROM pg_stat_database WHERE datname = 'orders'";
+    // Returns the numbers of statements, and the counts of connections that ended without a goodbye.
+    let sessions = tokio::sync::Mutex::new((&mut of_orders, &mut of_stock));
+    let look = async || {
+        let (of_orders, of_stock) = &mut *sessions.lock().await;
+        let mut counts = of_stock.rows(counts).await?;
+        let questions = counts.pop().context("no count of questions")?;
+        counts.extend(of_orders.rows(abandoned).await?);
+        let sent: [u64; 2] = [
+            of_orders.rows(transactions).await?[0][0].parse()?,
+            questions[1].parse()?,
+        ];
+        anyhow::Ok((sent, counts))
     };
     wait_until("the agents to be quiet", Duration::from_secs(90), async || {
-        let before = sent().await?;
+        let (before, aborted) = look().await?;
         tokio::time::sleep(COUNTED).await;
-        let after = sent().await?;
+        let (after, now) = look().await?;
+        ensure!(
+            now == aborted,
+            "the aborted connections rose from {aborted:?} to {now:?}"
+        );
         let rates = [0, 1].map(|at| (after[at] - before[at]) / COUNTED.as_secs());
         let connections = orders
             .number("SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'")

@@ -7,7 +7,7 @@ use covenant_tests::prelude::*;
 use crate::agent::{LONG, create_tables, has_no_proofs, hold, reason};
 
 /// Prepares a transaction that inserts this item into both databases. Its key in "orders" begins like a formula.
-async fn order(databases: &Databases, item: u32, duration: Duration) -> Result<Manual> {
+pub(crate) async fn order(databases: &Databases, item: u32, duration: Duration) -> Result<Manual> {
     let mut transaction = databases.begin(duration)?;
     transaction.key = Some(format!("=ü,{}", item % 100));
     for database in databases.both() {
@@ -17,14 +17,14 @@ async fn order(databases: &Databases, item: u32, duration: Duration) -> Result<M
     Ok(transaction)
 }
 
-async fn place(databases: &Databases, item: u32) -> Result<Manual> {
+pub(crate) async fn place(databases: &Databases, item: u32) -> Result<Manual> {
     let transaction = order(databases, item, LONG).await?;
     transaction.execute().await?.is("COMMITTED")?;
     Ok(transaction)
 }
 
 /// Sends the request of this item again, and expects that its key is refused.
-async fn retry_is_refused(databases: &Databases, item: u32) -> Result<()> {
+pub(crate) async fn retry_is_refused(databases: &Databases, item: u32) -> Result<()> {
     let retry = order(databases, 100 + item, LONG).await?;
     let refusal = retry.execute().await.err().context("the retry ran")?;
     contains(&format!("{refusal:?}"), &["KEY_LOST"])?;
@@ -35,7 +35,7 @@ async fn retry_is_refused(databases: &Databases, item: u32) -> Result<()> {
 }
 
 /// Waits until `status` is red, and `reconcile` says that "orders" lacks exactly these.
-async fn lists(databases: &Databases, lost: &[&Manual]) -> Result<()> {
+pub(crate) async fn lists(databases: &Databases, lost: &[&Manual]) -> Result<()> {
     eventually(async || {
         let report = databases.json(1, "reconcile").await?;
         ensure!(report.list("affected")?.len() == lost.len(), "{report}");
@@ -196,14 +196,14 @@ async fn a15_no_loss_is_settled_without_its_key_and_the_same_dump_loses_it_again
     eventually(async || databases.exits(0, retire).await).await?;
     let settle = "reconcile settle --all --completed --reason inserted --yes";
     databases.exits(6, settle).await?.says(&["--without-keys"])?;
-    let mut agents = databases.agent_command(&databases.both()).spawn()?;
+    let agents = databases.agent_command(&databases.both()).spawn()?;
     databases.wait_joined().await?;
     databases.exits(0, settle).await?;
     databases.shows(0, "status", "needs=[]").await?;
-    // An agent that has acknowledged nothing would create its tables in the empty database, before the dump does.
-    agents.kill()?;
-    dump.restore(&databases.orders).await?;
-    let _agents = databases.agent_command(&databases.both()).spawn()?;
+    // It has acknowledged nothing since it was retired, and must still leave the empty database to the dump.
+    Dump::recreate(&databases.orders).await?;
+    agents.says(&["lacks the agent's tables"]).await?;
+    dump.load(&databases.orders).await?;
     lists(&databases, &[&lost]).await?;
     retry_is_refused(&databases, 2).await
 }

@@ -16,5 +16,6 @@ mod locks;
 mod losses;
 mod operators;
 mod python;
+mod restores;
 mod rust;
 mod servers;

@@ -11,7 +11,7 @@ use covenant_kit::operation;
 use covenant_tests::databases::{Databases, Manual, Open, Setup};
 use covenant_tests::prelude::*;
 
-use page::Visitor;
+pub(crate) use page::Visitor;
 
 /// The transaction whose COMMIT is the last thing that the coordinator of [`crashing`] writes.
 const LAST: &str = "1a571a571a571a571a571a571a571a57";

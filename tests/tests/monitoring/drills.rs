@@ -7,7 +7,7 @@ use covenant_tests::prelude::*;
 
 use super::runbook::follow;
 
-const AFTER: &str = "After a lost log";
+const AFTER: &str = "Ledgers after a lost log";
 
 /// A cluster in which one ledger dates its entries eight days back, which is past retention.
 async fn with_old_entries(plan: Plan, who: Who) -> Result<Cluster> {
@@ -39,7 +39,7 @@ async fn coordinator_lost() -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Follows these blocks of "After a lost log"; then bob has both transfers, and nothing waits anywhere.
+/// Follows these blocks of "Ledgers after a lost log"; then bob has both transfers, and nothing waits anywhere.
 async fn settle(cluster: &Cluster, blocks: [usize; 3]) -> Result<()> {
     cluster.wait_joined().await?;
     for block in blocks {
@@ -65,7 +65,7 @@ async fn a_lost_coordinator_comes_back_from_its_backup() -> Result<()> {
     cluster
         .shows(0, "heuristic list", "heuristics.0.damage=null")
         .await?;
-    settle(&cluster, [0, 3, 4]).await?;
+    settle(&cluster, [0, 1, 2]).await?;
     follow(&cluster, "Proof for an auditor", 0).await?.exits(0)?;
     let proof = |file| fs::read_to_string(cluster.directory().join(file));
     contains(&proof("audit-c1.jsonl")?, &["Restore", "ClearSuspect", "Forget"])?;
@@ -77,7 +77,7 @@ async fn a_coordinator_lost_without_a_backup_is_replaced() -> Result<()> {
     let mut cluster = coordinator_lost().await?;
     cluster.coordinator.restart().await?;
     cluster.ledger_b.restart().await?;
-    settle(&cluster, [0, 3, 5]).await?;
+    settle(&cluster, [0, 1, 3]).await?;
     cluster.commits(&Transfer::new("NEW", 1)).await.map(drop)
 }
 
@@ -121,7 +121,7 @@ async fn a_decision_in_a_damaged_log_is_carried_out_while_nothing_serves() -> Re
     follow(&cluster, "Corrupt log", 0).await?.exits(1)?;
     follow(&cluster, "Corrupt log", 1).await?.exits(0)?;
     cluster.coordinator.restart().await?;
-    settle(&cluster, [0, 3, 5]).await
+    settle(&cluster, [0, 1, 3]).await
 }
 
 async fn restore_ledger(cluster: &mut Cluster) -> Result<()> {

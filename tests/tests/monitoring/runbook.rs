@@ -7,12 +7,20 @@ use covenant_tests::prometheus::Prometheus;
 
 use super::{watched_cluster, watched_plan};
 
-/// The sections of docs/operating/runbook.md by what their headings name.
+/// The runbook, and the procedures on the ledger's page.
+fn text() -> Result<String> {
+    let read = |page: &str| std::fs::read_to_string(repository().join(page));
+    let ledger = read("docs/reference/ledger.md")?;
+    let procedures = markdown::section(&ledger, "## Operating a ledger")?;
+    Ok(read("docs/operating/runbook.md")? + "\n## Ledgers\n" + procedures)
+}
+
+/// The sections of [`text`] by what their headings name.
 pub(crate) struct Runbook(BTreeMap<String, String>);
 
 impl Runbook {
     pub(crate) fn read() -> Result<Self> {
-        let text = std::fs::read_to_string(repository().join("docs/operating/runbook.md"))?;
+        let text = text()?;
         let mut sections = BTreeMap::new();
         for (heading, section) in markdown::sections(&text) {
             for name in heading
@@ -90,7 +98,7 @@ async fn every_label_of_the_metrics_has_an_entry() -> Result<()> {
 /// The drills run the commands for backups and losses; this covers all the others.
 #[tokio::test]
 async fn every_command_line_of_the_runbook_is_one_that_the_command_takes() -> Result<()> {
-    let text = std::fs::read_to_string(repository().join("docs/operating/runbook.md"))?;
+    let text = text()?;
     let is_online = |line: &&str| {
         line.starts_with("covenant ")
             && !["backup", "--data-dir", "--file"]

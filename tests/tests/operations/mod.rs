@@ -10,6 +10,7 @@ mod full_disk;
 mod inputs;
 mod lists;
 mod log;
+mod lost_directory;
 mod messages;
 mod operators;
 mod reconcile;

@@ -121,8 +121,8 @@ async fn a_restored_database_is_refused_until_an_operator_takes_it_and_its_books
     let retire = format!("participant retire {LEDGER_B} --reason lost --yes");
     cluster.exits(0, &retire).await?;
     cluster.wait_joined().await?;
-    let runbook = std::fs::read_to_string(repository().join("docs/operating/runbook.md"))?;
-    let reconcile = markdown::section(&runbook, "### Books")?
+    let page = std::fs::read_to_string(repository().join("docs/reference/ledger.md"))?;
+    let reconcile = markdown::section(&page, "### Compare the books")?
         .lines()
         .find(|line| line.starts_with("covenant reconcile"));
     let reconcile = reconcile

@@ -6,7 +6,7 @@ use covenant_kit::table::{Column, column};
 const STATES: &str = "\
 coordinator | SERVING | good | It accepts new transactions.
 coordinator | SUSPECT | bad | The end of its log was lost, so it runs no new transactions and does not presume that unknown ones aborted.
-coordinator | DRAINED | warn | An operator drained it: running transactions finish, and new ones are refused.
+coordinator | DRAINED | warn | An operator drained it, or its data directory is gone: running transactions finish, and new ones are refused.
 coordinator | DISK_FULL | bad | Its disk is full, so it refuses new transactions until there is free space.
 transaction | IN_PROGRESS | busy | It is not decided yet.
 transaction | PREPARING | busy | It waits for votes, at most until its deadline.
@@ -32,6 +32,10 @@ branch | RESOLVING | hand | A manual decision is being written to disk.
 branch | HEURISTIC_COMMIT | hand | An operator committed it manually, without waiting for the coordinator's decision.
 branch | HEURISTIC_ABORT | hand | An operator aborted it manually, without waiting for the coordinator's decision.
 branch | FORGOTTEN | hand | It was decided manually, and an operator has since closed that heuristic.
+loss | LOST | bad | It committed, and a database lacks its part.
+loss | UNKNOWN | warn | Commits may be missing, and the log cannot say which. Check your own tables.
+loss | HALF_DONE | bad | Its decision is lost. It committed in one database, and is still prepared in another.
+loss | UNDECIDED | bad | Its decision is lost, and no database shows that it committed.
 database branch | PREPARED | warn | It holds its locks until the application commits, or until the agent sweeps it after its deadline. It needs no operator.
 database branch | UNDECIDED | bad | It is prepared, and the coordinator cannot say what was decided. It holds its locks until an operator decides it.
 database branch | UNEXPLAINED | bad | It is committed, but the coordinator has no decision for it: the decision was lost, or an operator committed it.

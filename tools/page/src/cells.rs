@@ -2,6 +2,7 @@
 
 use covenant_kit::table::{Column, cell};
 use covenant_notify::amount_text;
+use covenant_operator::databases::is_sql_id;
 use covenant_operator::states;
 use covenant_operator::view::database::NEVER_TOUCHED;
 use serde::Serialize;
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use crate::html::{Block, Line, Piece, Row, capital, href};
 
 /// The fields that hold a time.
-const TIMES: &str = "time since deadline created decided started updated expires next_expiry next_attempt joined_since oldest_in_doubt oldest_unacknowledged";
+const TIMES: &str = "time until since deadline created decided started updated expires next_expiry next_attempt joined_since oldest_in_doubt oldest_unacknowledged";
 
 /// One table row for an item. `of` is the item's kind, such as `branch`, because a state's meaning depends on it.
 pub(crate) fn row(of: &str, columns: &[Column], item: impl Serialize) -> Row {
@@ -112,6 +113,7 @@ fn value(of: &str, column: &Column, item: &Value) -> Line {
         (_, "holds") => return holds(value),
         ("audit", "transaction_id") if cell(&item["order"]).contains("Saga") => id("/saga"),
         ("difference", "transaction_id") if cell(&item["kind"]).starts_with("SAGA_") => id("/saga"),
+        ("loss", "transaction_id") if !is_sql_id(&text) => Piece::Id(text, String::new()),
         (_, "transaction_id") => id("/transaction"),
         (_, "saga_id") => id("/saga"),
         ("remembered", "id") | (_, "xid" | "xa_id" | "serial" | "lineage") => Piece::Id(text, String::new()),

@@ -22,6 +22,7 @@ const MENU: [&[(&str, &str)]; 4] = [
     ],
     &[
         ("/heuristics", "Heuristics"),
+        ("/losses", "Losses"),
         ("/quarantine", "Quarantine"),
         ("/books", "Books"),
         ("/audit", "Audit"),

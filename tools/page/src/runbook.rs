@@ -7,10 +7,23 @@ use crate::html::{Block, Line, Page, Piece, Row, Section, anchor, capital, href}
 
 const TEXT: &str = include_str!("../../../docs/operating/runbook.md");
 
+/// Its last part continues the runbook.
+const LEDGER: &str = include_str!("../../../docs/reference/ledger.md");
+
 /// The title and the text of each section.
 fn sections() -> impl Iterator<Item = (&'static str, &'static str)> {
-    TEXT.split("\n##")
-        .filter_map(|part| part.trim_start_matches(['#', ' ']).split_once('\n'))
+    let of_ledger = LEDGER
+        .split("\n##")
+        .skip_while(|part| !part.starts_with(" Operating a ledger"));
+    let all = TEXT.split("\n##").chain(of_ledger);
+    all.filter_map(|part| part.trim_start_matches(['#', ' ']).split_once('\n'))
+}
+
+/// The anchor in a link to one of the embedded sections.
+fn embedded(link: &str) -> Option<&str> {
+    let (file, anchor) = link.split_at(link.find('#')?);
+    (file.is_empty() || file.ends_with("/runbook.md") || file.ends_with("reference/ledger.md"))
+        .then_some(anchor)
 }
 
 /// The URL of the section that has this name in its heading, or else of the code's entry in the catalogue.
@@ -65,13 +78,10 @@ pub(crate) fn catalogue(only: &str) -> Page {
 }
 
 fn entry(one: &Code) -> Row {
-    let see = one
-        .see
-        .as_deref()
-        .map(|see| match see.strip_prefix(codes::RUNBOOK) {
-            Some(section) => Piece::link("Steps", format!("/runbook{section}")),
-            None => Piece::Text(see.to_owned()),
-        });
+    let see = one.see.as_deref().map(|see| match embedded(see) {
+        Some(section) => Piece::link("Steps", format!("/runbook{section}")),
+        None => Piece::Text(see.to_owned()),
+    });
     vec![
         ("Code".to_owned(), Line::from(one.code)),
         ("Meaning".to_owned(), inline(one.meaning)),
@@ -117,9 +127,9 @@ fn marked(text: &str) -> Option<(Piece, &str)> {
     let (words, rest) = text.strip_prefix('[')?.split_once("](")?;
     let (to, rest) = rest.split_once(')')?;
     // Links to other files become text, because those files are not embedded.
-    let piece = match to.strip_prefix("../reference/codes.md") {
+    let piece = match to.trim_start_matches("../reference/").strip_prefix("codes.md") {
         Some(group) => Piece::link(words, format!("/codes{group}")),
-        None if to.starts_with('#') => Piece::link(words, to),
+        None if let Some(anchor) = embedded(to) => Piece::link(words, anchor),
         None if to.ends_with(words) => Piece::Code(words.to_owned()),
         None => Piece::Text(format!("{words} ({to})")),
     };

@@ -10,8 +10,8 @@ use covenant_operator::databases::evidence::Evidence;
 use prost_types::Timestamp;
 use serde::Serialize;
 
-/// The columns of an [`Affected`].
-pub(crate) const COLUMNS: &[Column] = &[
+/// The columns of [`Report::affected`](crate::Report::affected).
+pub const AFFECTED: &[Column] = &[
     column("TRANSACTION", "transaction_id"),
     column("STATE", "state"),
     column("KEY", "key"),
@@ -26,7 +26,7 @@ pub(crate) const COLUMNS: &[Column] = &[
 #[derive(Default, Serialize)]
 pub(crate) struct Affected {
     transaction_id: String,
-    /// LOST, UNKNOWN for a span, or HALF_DONE or UNDECIDED if the decision is lost.
+    /// LOST, UNKNOWN for a span or a doubt, or HALF_DONE or UNDECIDED if the decision is lost.
     state: &'static str,
     key: Option<String>,
     time: Option<String>,
@@ -55,7 +55,8 @@ pub(crate) fn list(losses: &[Loss], branches: &[DatabaseBranch], evidence: &Evid
             ..Affected::default()
         });
         one.has.remove(&loss.database);
-        one.lacks.insert(loss.database.clone());
+        one.lacks
+            .extend(Some(loss.database.clone()).filter(|name| !name.is_empty()));
     }
     for branch in branches.iter().filter(|one| one.state() == State::Undecided) {
         let id = &branch.transaction_id;
@@ -98,7 +99,7 @@ pub(crate) fn csv(all: &[Affected]) -> String {
         ];
         cells.map(cell).join(",") + "\r\n"
     };
-    let header = Vec::from_iter(COLUMNS.iter().map(|column| column.key)).join(",");
+    let header = Vec::from_iter(AFFECTED.iter().map(|column| column.key)).join(",");
     header + "\r\n" + &String::from_iter(all.iter().map(line))
 }
 

@@ -60,7 +60,7 @@ pub async fn reconcile_databases(
     {
         report.skipped.add(&one.database, &one.transaction_id, one.since);
     }
-    if !databases.names.is_empty() {
+    if !databases.names.is_empty() || !databases.found.is_empty() {
         // They come first, because the ledgers' corrections may wait for them.
         databases.found.append(&mut report.differences);
         report.is_cut |= databases.is_cut || databases.found.len() > MAX_DIFFERENCES;
@@ -129,19 +129,25 @@ impl Databases {
     /// Adds one difference for each database that has lost commits, even if it has been retired since.
     async fn read_losses(&mut self, client: &Client, endpoint: &str) -> Result<(), Error> {
         self.losses = client.operators().all_losses(READ_TIMEOUT).await?;
-        let mut counts = BTreeMap::<&String, usize>::new();
+        let mut counts = BTreeMap::<&String, (usize, bool)>::new();
         for loss in self.losses.iter().filter(|loss| !loss.hazard) {
-            *counts.entry(&loss.database).or_default() += 1;
+            let (count, is_certain) = counts.entry(&loss.database).or_default();
+            (*count, *is_certain) = (*count + 1, *is_certain || loss.until.is_none());
         }
-        for (name, count) in counts {
+        for (name, (count, is_certain)) in counts {
+            let lacks = if is_certain { "lacks" } else { "may lack" };
             let detail = format!(
-                "{name} lacks transactions that committed (entries to settle: {count}). Transactions that used only \
+                "{name} {lacks} transactions that committed (entries to settle: {count}). Transactions that used only \
                  {name} are not listed"
             );
-            let mut difference = Difference::new(LOST, Some(name), "", None, detail);
+            let replaced = "the databases have worked with another log, whose outcomes and events this coordinator lacks";
+            let mut difference = match name.is_empty() {
+                true => Difference::new("LOG_REPLACED", None, "", None, replaced.to_owned()),
+                false => Difference::new(LOST, Some(name), "", None, detail),
+            };
             difference.next = vec![format!("covenant reconcile settle{endpoint} --help")];
             self.found.push(difference);
-            if !self.names.contains(name) {
+            if !name.is_empty() && !self.names.contains(name) {
                 self.names.push(name.clone());
             }
         }

@@ -22,6 +22,7 @@ mod sagas;
 mod scan;
 mod steps;
 
+pub use affected::AFFECTED;
 pub use apply::{Correction, MAX_NOTE_BYTES, Total, book, close_heuristics, correction_transaction};
 pub use databases::reconcile_databases;
 pub use difference::Difference;

@@ -144,7 +144,13 @@ impl Report {
         self.skipped.count
     }
 
-    /// The transactions that some databases have and others lack, as CSV with a header.
+    /// The transactions that some databases have and others lack, oldest first.
+    #[must_use]
+    pub fn affected(&self) -> &[impl Serialize] {
+        &self.affected
+    }
+
+    /// The same as CSV with a header.
     #[must_use]
     pub fn affected_as_csv(&self) -> String {
         affected::csv(&self.affected)
@@ -206,7 +212,7 @@ impl Report {
         }
         let mut tables = vec![Table::of(DIFFERENCES, &self.differences, false), table];
         if !self.affected.is_empty() {
-            tables.insert(1, Table::of(affected::COLUMNS, &self.affected, false));
+            tables.insert(1, Table::of(affected::AFFECTED, &self.affected, false));
         }
         if self.skipped.count > 0 {
             tables.push(Table::of(SKIPPED, &self.skipped.branches, false));

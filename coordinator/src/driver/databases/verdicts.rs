@@ -30,7 +30,7 @@ impl Driver {
             .agents
             .report(name)
             .map(|report| &*report.summary.problem);
-        let failing = || self.operators.tally.failures.of(name, Instant::now());
+        let failing = || self.operators.tally.failures.of_database(name, Instant::now());
         reported.filter(|problem| !problem.is_empty()).or_else(failing)
     }
 

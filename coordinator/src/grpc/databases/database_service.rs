@@ -1,10 +1,12 @@
 //! DatabaseService and FailureService: describe and list databases, pass released branches on to their agents, and take
 //! the libraries' reports.
 
+use std::sync::Arc;
+
 use covenant_agent::xa::{Tag, XaId};
 use covenant_agent::{BranchId, Undecided, Verdict};
 use covenant_codec::{MAX_BRANCHES, ids};
-use covenant_net::Peer;
+use covenant_net::{Peer, Visitor};
 use covenant_proto::v1::database_service_server::DatabaseService;
 use covenant_proto::v1::failure_service_server::FailureService;
 use covenant_proto::v1::*;
@@ -20,6 +22,9 @@ use crate::grpc::{Rpc, convert, page};
 use crate::refusal::{self, invalid};
 
 const MAX_CODE_BYTES: usize = 32;
+
+/// How much of a program's name is shown.
+const MAX_PROGRAM_BYTES: usize = 128;
 
 pub(crate) struct DatabaseApi(pub(crate) Handle);
 
@@ -114,6 +119,7 @@ impl DatabaseService for DatabaseApi {
 #[tonic::async_trait]
 impl FailureService for DatabaseApi {
     async fn report_failure(&self, request: Request<ReportFailureRequest>) -> Rpc<ReportFailureResponse> {
+        let client = client_of(&request);
         let (peer, ReportFailureRequest { database, code }) = (Peer::of(&request), request.into_inner());
         let name = convert::name("database", &database)?;
         peer.require_database(name.as_str())?;
@@ -128,12 +134,23 @@ impl FailureService for DatabaseApi {
                     .operators
                     .tally
                     .failures
-                    .report(&name, &code, tokio::time::Instant::now());
+                    .report(&name, &client, &code, tokio::time::Instant::now());
             }
             Ok(ReportFailureResponse {})
         };
         self.0.call(note).await.map(Response::new)
     }
+}
+
+/// Names a caller by what it says of itself, by its address, and by its certificate or token.
+fn client_of<T>(request: &Request<T>) -> String {
+    let program = request.metadata().get("covenant-program");
+    let program = program.and_then(|value| value.to_str().ok());
+    let program = program.map(|name| format!("{name:.MAX_PROGRAM_BYTES$}").replace('\t', " "));
+    let visitor = request.extensions().get::<Arc<Visitor>>();
+    let address = visitor.map(|visitor| format!("at {}", visitor.address().ip()));
+    let identity = Peer::of(request).operator().map(|(name, _)| format!("as {name}"));
+    Vec::from_iter([program, address, identity].into_iter().flatten()).join(" ")
 }
 
 /// Passes on the branches that no commit has named (A11). The agent would roll back whatever it is given, so a branch

@@ -149,11 +149,20 @@ async fn record(handle: &Handle, name: Name, request: ReportInventoryRequest) ->
             .for_each(|one| driver.abort_second_claim(&database, &one.loss));
         let inventory = Inventory::new(
             &driver.machine,
-            (database, identity),
+            (database.clone(), identity),
             (low_water, request.position, driver.known_since(low_water)),
             (missing, omitted.first()),
             request.lacks_newest,
         );
+        if driver
+            .identity(&database)
+            .is_some_and(|holder| holder != identity)
+        {
+            match inventory.is_whole() {
+                true => driver.databases.whole_copies.insert(database, identity),
+                false => driver.databases.whole_copies.remove(&database),
+            };
+        }
         (driver.feed.losses).expire(driver.machine.durable_state().retained_since);
         // An earlier call may have made the same changes, and not have waited for them.
         let durable = driver.storage.journal.wait_durable(driver.feed.changed_at);

@@ -261,14 +261,15 @@ fn settle(
     driver.check_takes_work()?;
     let mut forgetting = Vec::new();
     for (xid, loss) in find(driver, ids)? {
-        let participant = crate::grpc::convert::name("database", &loss.database)?;
+        // The entry of a replaced log names no database.
+        let participant = Name::new(&loss.database).ok();
         let entry = Audited {
             at: unix_millis(),
             by,
             order: "SettleLoss",
             transaction_id: TransactionId::new(&loss.id).ok().as_ref(),
             xid,
-            participants: std::slice::from_ref(&participant),
+            participants: participant.as_slice(),
             before: "LOST",
             after: settlement.as_str_name().trim_start_matches("SETTLEMENT_"),
         }
@@ -285,7 +286,10 @@ fn settle(
             ..LossRecord::default()
         };
         driver.change_loss(record, Some(entry));
-        forgetting.extend(xid.map(|xid| driver.operate(Order::Forget { xid, participant }, by.clone())));
+        forgetting.extend(
+            xid.zip(participant)
+                .map(|(xid, participant)| driver.operate(Order::Forget { xid, participant }, by.clone())),
+        );
     }
     Ok((
         forgetting,

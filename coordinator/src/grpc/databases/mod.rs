@@ -1,5 +1,6 @@
 //! Serves the agents of databases, the libraries that run SQL in them, and the operators who repair them.
 
+pub(super) mod admission_service;
 pub(super) mod agent_service;
 mod branch_admin;
 pub(super) mod branch_lists;

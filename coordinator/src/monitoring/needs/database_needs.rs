@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use covenant_rules::{Millis, Name, TransactionId, UnixMillis};
+use tokio::time::Instant;
 
 use super::Needs;
 use crate::databases::{self, DatabaseBranch, State};
@@ -24,6 +25,9 @@ impl Needs {
                     false => format!("its agent cannot work: {problem}"),
                 };
                 self.add_of_database("DATABASE_UNAVAILABLE", detail, name, "");
+            }
+            for why in driver.operators.tally.failures.of_clients(name, Instant::now()) {
+                self.add_of_database("CLIENT_FAILING", || why.to_owned(), name, "");
             }
             // An agent without a session shows the branches that it saw last.
             let late_from = now.saturating_sub(GRACE_MS.min(too_long_ms));
@@ -79,15 +83,23 @@ impl Needs {
     }
 
     pub(super) fn of_losses(&mut self, driver: &Driver) {
-        let mut counts = BTreeMap::<&str, usize>::new();
+        let mut counts = BTreeMap::<&str, (usize, bool)>::new();
         for loss in driver.feed.losses.open_from(std::ops::Bound::Unbounded) {
-            *counts.entry(&loss.database).or_default() += 1;
+            let (count, is_certain) = counts.entry(&loss.database).or_default();
+            (*count, *is_certain) = (*count + 1, *is_certain || loss.until.is_none());
         }
-        for (database, count) in counts {
+        for (database, (count, is_certain)) in counts {
+            let Ok(name) = Name::new(database) else {
+                let detail = "its databases have worked with another log, whose outcomes and events it lacks; check that \
+                              it runs on the right data directory";
+                self.add("LOG_REPLACED", detail, None, None);
+                continue;
+            };
+            let lacks = if is_certain { "lacks" } else { "may lack" };
             let detail = format!(
-                "it lacks transactions that committed (entries to settle: {count}); `covenant reconcile` lists them"
+                "it {lacks} transactions that committed (entries to settle: {count}); `covenant reconcile` lists them"
             );
-            self.add("COMMITS_LOST", &detail, Name::new(database).ok().as_ref(), None);
+            self.add("COMMITS_LOST", &detail, Some(&name), None);
         }
     }
 

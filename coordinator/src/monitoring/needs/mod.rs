@@ -24,6 +24,8 @@ const CODES: &[&str] = &[
     "SUSPECT",
     "SUSPECT_CLEARED",
     "DISK_FULL",
+    "DATA_DIRECTORY_LOST",
+    "LOG_REPLACED",
     "CLOCK_BEHIND",
     "HEURISTIC_DAMAGE",
     "HAZARD",
@@ -46,6 +48,7 @@ const CODES: &[&str] = &[
     "SERVICE_AWAY",
     "SERVICE_FAILING",
     "DATABASE_UNAVAILABLE",
+    "CLIENT_FAILING",
     "BRANCH_UNDECIDED",
     "BRANCH_STUCK",
     "BRANCH_COMMITTED_MANUALLY",
@@ -156,6 +159,9 @@ impl Needs {
 
     fn of_server(&mut self, driver: &Driver) {
         let mut add = |code, detail: &str| self.add(code, detail, None, None);
+        if let Some(why) = driver.storage.why_gone() {
+            add("DATA_DIRECTORY_LOST", &why);
+        }
         if driver.machine.is_suspect() {
             let detail = "the end of the log was lost: no new transaction is run, and no transaction is \
                  presumed aborted";
@@ -286,7 +292,7 @@ impl Needs {
                  backup; it is not allowed to join";
             add("STATE_ROLLED_BACK", detail);
         }
-        if view.exchanged {
+        if view.exchanged && driver.databases.whole_copies.get(name) != Some(&view.lineage) {
             let detail = "another data directory or database took its name, and lacks the earlier \
                  transactions; if that is a mistake, stop the participant now";
             add("LINEAGE_CHANGED", detail);

@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use covenant_net::Secret;
+use mysql_async::prelude::Queryable;
 use mysql_async::{ClientIdentity, Conn, DriverError, OptsBuilder, SslOpts};
 use percent_encoding::percent_decode_str;
 use url::Url;
 
+use super::Link;
 use crate::Error;
 
 const FORM: &str = "give mysql://USER@HOST:PORT/DATABASE, and write special characters of a password with %, such as %40 for @";
@@ -38,6 +41,8 @@ pub(crate) struct Address {
     password: Secret<String>,
     /// With `ssl-mode=PREFERRED`: a server without TLS is accepted.
     allows_clear_text: bool,
+    /// Whether the server had no TLS at the last login. It counts and logs every vain attempt as an aborted connection.
+    lacks_tls: AtomicBool,
     /// The operator has declared that the storage keeps commits by other means than the server's flushes.
     pub(crate) is_durable: bool,
 }
@@ -104,23 +109,43 @@ impl Address {
             options,
             password,
             allows_clear_text,
+            lacks_tls: AtomicBool::new(false),
             is_durable,
         })
     }
 
-    pub(crate) async fn connect(&self) -> Result<Conn, Error> {
-        let options = self
-            .options
-            .clone()
-            .pass(Some(self.password.current().to_string()));
-        let connected = match Conn::new(options.clone()).await {
+    async fn log_in(&self) -> mysql_async::Result<Link> {
+        let password = self.password.current().to_string();
+        let options = self.options.clone().pass(Some(password));
+        let in_clear_text = async || Conn::new(options.clone().ssl_opts(None)).await.map(Link::new);
+        if self.lacks_tls.load(Ordering::Relaxed) {
+            // After a failure or a restart, the server may offer TLS or demand it.
+            let still_lacks = async {
+                let mut link = in_clear_text().await?;
+                let offer = "SHOW GLOBAL VARIABLES WHERE Variable_name = 'have_ssl' AND Value = 'YES'";
+                let offered: Option<mysql_async::Row> = link.query_first(offer).await?;
+                Ok(offered.is_none().then_some(link))
+            };
+            let result = still_lacks.await;
+            self.lacks_tls
+                .store(matches!(result, Ok(Some(_))), Ordering::Relaxed);
+            if let Some(result) = result.transpose() {
+                return result;
+            }
+        }
+        match Conn::new(options.clone()).await {
             Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer))
                 if self.allows_clear_text =>
             {
-                Conn::new(options.ssl_opts(None)).await
+                self.lacks_tls.store(true, Ordering::Relaxed);
+                in_clear_text().await
             }
-            connected => connected,
-        };
+            connected => connected.map(Link::new),
+        }
+    }
+
+    pub(crate) async fn connect(&self) -> Result<Link, Error> {
+        let connected = Box::pin(self.log_in()).await;
         connected.map_err(|error| {
             let way = match super::code(&error) {
                 None if matches!(error, mysql_async::Error::Driver(DriverError::CleartextPluginDisabled)) => {

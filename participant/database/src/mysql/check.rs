@@ -98,7 +98,7 @@ pub(crate) async fn check(address: &Address) -> Result<Checked, Error> {
     problems.extend(rights_on_waits(&mut connection).await?);
     problems.extend(engines(&mut connection).await?);
     problems.extend(side_effects(&mut connection).await?);
-    connection.disconnect().await?;
+    connection.close().await?;
     Ok(Checked { server, problems })
 }
 

@@ -2,6 +2,7 @@
 
 mod address;
 mod check;
+mod link;
 mod probes;
 mod waits;
 
@@ -15,6 +16,7 @@ use crate::prepared::Prepared;
 use crate::{Error, Problem};
 pub(crate) use address::Address;
 pub(crate) use check::{check, check_again, rights_on_waits};
+pub(crate) use link::Link;
 pub(crate) use waits::Waits;
 
 /// The format that sql/mysql.sql creates.
@@ -30,7 +32,13 @@ pub(crate) const DESCRIBE: &str = "SELECT CONCAT(IF(VERSION() LIKE '%MariaDB%', 
 
 pub(crate) const INSTANCE: &str = "SELECT @@hostname, @@port, @@server_id";
 
-pub(crate) async fn open(address: &Address, is_new: bool) -> Result<Conn, Error> {
+/// The agent and every dump create the table of marks before that of proofs. OPTIMIZE TABLE can reverse that for good, so it
+/// counts only for ten minutes.
+pub(crate) const LOADING: &str = "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() \
+     AND table_name = 'covenant_mark' AND create_time > NOW() - INTERVAL 10 MINUTE AND create_time > \
+     (SELECT create_time FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = 'covenant_proof')";
+
+pub(crate) async fn open(address: &Address, is_new: bool) -> Result<Link, Error> {
     let mut connection = address.connect().await?;
     check_again(&mut connection, address.is_durable).await?;
     let format = match connection

@@ -121,5 +121,5 @@ async fn probe(address: Arc<Address>, id: XaId, opened: Arc<OnceLock<u64>>) -> R
     );
     // It is cancelled, times out, or gets the lock because the branch has ended.
     let _ = connection.query_drop(wait).await;
-    Ok(connection.disconnect().await?)
+    Ok(())
 }

@@ -5,6 +5,7 @@
 
 mod health;
 mod pool;
+mod progress;
 mod requests;
 mod sweeps;
 mod work;
@@ -30,6 +31,7 @@ use crate::coordinator::{Coordinator, Log};
 use crate::joining::Joined;
 use crate::report::Reporter;
 use crate::{Database, Error};
+use progress::Progress;
 use requests::{Lane, Queue};
 use sweeps::Sweeps;
 use work::{Scan, Work};
@@ -99,7 +101,10 @@ pub(crate) async fn run(
     let work = Work::new(
         (database, coordinator),
         joined.tables,
-        (joined.identity, joined.start),
+        (
+            Progress::new(joined.tables, joined.identity, joined.start, joined.proven),
+            joined.other_logs,
+        ),
         (joined.connection, joined.instance),
     );
     let mut session = Session {

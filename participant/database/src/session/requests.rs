@@ -76,7 +76,7 @@ impl Session<'_> {
             }),
             Request::DeleteProofs(_, mark, branches) => {
                 self.start(
-                    work.delete_proofs(mark, branches)
+                    work.delete_proofs(self.progress(mark), branches)
                         .map(move |result| one(task, result)),
                 );
             }

@@ -9,6 +9,7 @@ use covenant_rules::{Floor, UnixMillis};
 use tokio::time::Instant;
 
 use super::Session;
+use super::progress::Step;
 use super::work::{Scan, Sweep};
 use crate::prepared::Prepared;
 use crate::report::Survey;
@@ -23,6 +24,8 @@ const MANY_PROOFS: usize = 5_000;
 #[derive(Default)]
 pub(super) struct Sweeps {
     count: u64,
+    /// The coordinator's clock at the last one.
+    now: UnixMillis,
     /// The coordinator's last answer.
     low_water: Floor,
     /// The overdue proofs that were read last.
@@ -45,18 +48,33 @@ impl Sweeps {
 impl Session<'_> {
     pub(super) fn plan_sweep(&mut self, now: UnixMillis) -> Sweep {
         let sweeps = &mut self.sweeps;
-        sweeps.count += 1;
+        (sweeps.count, sweeps.now) = (sweeps.count + 1, now);
         let is_thorough = sweeps.count.is_multiple_of(SWEEPS_PER_THOROUGH_ONE);
-        let (position, mark) = self.work.stored();
+        let (position, mark) = *self.work.progress.stored();
         // The mark of an idle database is stored too, because the next inventory reads all commits above it.
         let has_advanced =
             position < self.position || (mark < sweeps.low_water && (is_thorough || sweeps.count == 1));
+        let sweeps = &self.sweeps;
         Sweep {
             now,
-            progress: has_advanced.then_some((self.position, sweeps.low_water)),
+            progress: has_advanced.then(|| self.progress(sweeps.low_water)),
             is_brief: !is_thorough && !has_advanced && self.activity.is_idle(),
             checks: is_thorough,
             reads_proofs: is_thorough || sweeps.proofs.len() <= MANY_PROOFS,
+        }
+    }
+
+    /// The step that raises the stored mark to `low_water`.
+    pub(super) fn progress(&self, low_water: Floor) -> Step {
+        let (log, (_, stored)) = (self.work.tables.log, *self.work.progress.stored());
+        let all = self.machine.proven().iter().filter(|_| stored < low_water);
+        let passed =
+            all.filter(|(_, xid)| xid.lineage == log && xid.is_below(low_water) && !xid.is_below(stored));
+        Step {
+            now: self.sweeps.now,
+            position: self.position,
+            low_water,
+            proven: passed.map(|(branch, xid)| (branch.clone(), *xid)).collect(),
         }
     }
 

@@ -1,22 +1,21 @@
 //! Carries out the requests of a session, on its connections and at the coordinator.
 //!
-//! It checks that the database was not restored before it votes or raises the low-water mark.
-
-use std::sync::{Mutex, PoisonError};
+//! It checks that the database was not restored before it votes, and at each sweep.
 
 use covenant_agent::xa::XaId;
 use covenant_agent::{Answer, BranchId, Marks, Task};
-use covenant_proto::v1::BranchResolution;
-use covenant_rules::{Decision, Floor, Incarnation, Lineage, Lsn, UnixMillis, Xid};
+use covenant_proto::v1::{BranchResolution, OtherLog};
+use covenant_rules::{Decision, Floor, Lineage, UnixMillis, Xid};
 use tokio::sync::Semaphore;
 
 use super::health::Health;
 use super::pool::{MAX_CONNECTIONS, Pool};
+use super::progress::{Progress, Step};
 use crate::connection::Connection;
 use crate::coordinator::Coordinator;
 use crate::prepared::Prepared;
-use crate::tables::{self, Start, Tables};
-use crate::{Database, Error};
+use crate::tables::Tables;
+use crate::{Database, Error, other_logs};
 
 /// The most calls to the coordinator at a time, so that a backlog does not fill its queue.
 const MAX_CALLS: usize = 64;
@@ -30,8 +29,7 @@ pub(super) type Batch = Vec<(Task, Vec<BranchId>)>;
 /// What one sweep does in the database, besides listing the prepared transactions.
 pub(super) struct Sweep {
     pub(super) now: UnixMillis,
-    /// A position and a low-water mark to store.
-    pub(super) progress: Option<(Lsn, Floor)>,
+    pub(super) progress: Option<Step>,
     /// Whether it does nothing else.
     pub(super) is_brief: bool,
     pub(super) checks: bool,
@@ -50,11 +48,10 @@ pub(super) struct Work<'a> {
     database: &'a Database,
     pub(super) tables: Tables,
     pub(super) health: Health,
-    identity: Lineage,
-    incarnation: Incarnation,
+    pub(super) progress: Progress,
+    /// The marks of other logs when the session began.
+    other_logs: Vec<OtherLog>,
     instance: Vec<Vec<String>>,
-    /// A position and a low-water mark that the database has certainly stored.
-    stored: Mutex<(Lsn, Floor)>,
     pool: Pool,
     writers: Semaphore,
     calls: Semaphore,
@@ -64,7 +61,7 @@ impl<'a> Work<'a> {
     pub(super) fn new(
         (database, coordinator): (&'a Database, &'a Coordinator),
         tables: Tables,
-        (identity, start): (Lineage, Start),
+        (progress, other_logs): (Progress, Vec<OtherLog>),
         (connection, instance): (Connection, Vec<Vec<String>>),
     ) -> Self {
         Self {
@@ -72,10 +69,9 @@ impl<'a> Work<'a> {
             database,
             tables,
             health: Health::default(),
-            identity,
-            incarnation: start.incarnation,
+            progress,
+            other_logs,
             instance,
-            stored: Mutex::new((start.position, start.marks.low_water)),
             pool: Pool::new(connection),
             writers: Semaphore::new(MAX_WRITERS),
             calls: Semaphore::new(MAX_CALLS),
@@ -100,7 +96,7 @@ impl<'a> Work<'a> {
 
     async fn further_connection(&self) -> Result<Connection, Error> {
         let mut connection = self.connect().await?;
-        self.check_not_restored(&mut connection).await?;
+        self.progress.check_not_restored(&mut connection).await?;
         Ok(connection)
     }
 
@@ -116,36 +112,13 @@ impl<'a> Work<'a> {
         self.pool.with(work).await
     }
 
-    pub(super) fn stored(&self) -> (Lsn, Floor) {
-        *self.stored.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn note_stored(&self, (position, mark): (Lsn, Floor)) {
-        let mut stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
-        *stored = (position.max(stored.0), mark.max(stored.1));
-    }
-
-    /// A dump can be loaded without breaking a connection. This comes before each write of a mark, which would erase the
-    /// evidence that the next Hello needs.
-    async fn check_not_restored(&self, connection: &mut Connection) -> Result<(), Error> {
-        self.check_marks(connection).await?;
-        unchanged(tables::describe(connection).await?.1 == self.identity)
-    }
-
-    async fn check_marks(&self, connection: &mut Connection) -> Result<(), Error> {
-        let (position, mark) = self.stored();
-        let start = self.tables.own_start(connection, self.incarnation).await?;
-        // The position rises even while a hazard holds the mark back.
-        unchanged(start.position >= position && start.marks.low_water >= mark)
-    }
-
     pub(super) async fn list_prepared(&self, batch: &Batch) -> Result<Vec<Answer>, Error> {
         let ids = self.tables.ids(&flat(batch));
         let has_vote = batch.iter().any(|(task, _)| matches!(task, Task::Vote(_)));
         let list = async |connection: &mut Connection| {
             // After a restore, a branch may have claimed a key that was used before.
             if has_vote {
-                self.check_marks(connection).await?;
+                self.progress.check_marks(connection).await?;
             }
             let states = connection.find_prepared(&ids).await?;
             // PREPARE TRANSACTION also succeeds if its wait for a standby is cancelled, and not every driver shows that.
@@ -171,12 +144,12 @@ impl<'a> Work<'a> {
     /// All branches of the batch belong to `log`.
     pub(super) async fn read_proofs(&self, log: Lineage, batch: &Batch) -> Result<Vec<Answer>, Error> {
         let (tables, branches) = (Tables { log, ..self.tables }, flat(batch));
-        let (_, stored) = self.stored();
+        let (_, stored) = *self.progress.stored();
         let (found, marks) = self
             .pool
             .with(async |connection| tables.proofs(connection, &branches).await)
             .await?;
-        unchanged(log != self.tables.log || marks.low_water >= stored)?;
+        Error::unless_unchanged(log != self.tables.log || marks.low_water >= stored)?;
         let mut found = found.into_iter();
         let answer = |(_, branches): &(Task, Vec<BranchId>)| Answer::Proofs {
             found: branches
@@ -190,8 +163,12 @@ impl<'a> Work<'a> {
     }
 
     pub(super) async fn promise(&self, mark: Floor) -> Result<(), Error> {
-        self.write(async |connection| self.tables.promise(connection, self.incarnation, mark).await)
-            .await
+        self.write(async |connection| {
+            self.tables
+                .promise(connection, self.progress.incarnation, mark)
+                .await
+        })
+        .await
     }
 
     /// Returns whether all the branches are certainly no longer prepared.
@@ -206,21 +183,19 @@ impl<'a> Work<'a> {
     }
 
     /// Keeps the proofs of unfinished transactions. If the log is lost, they show how to decide the other branches.
-    pub(super) async fn delete_proofs(
-        &self,
-        low_water: Floor,
-        branches: Vec<BranchId>,
-    ) -> Result<Answer, Error> {
+    pub(super) async fn delete_proofs(&self, step: Step, branches: Vec<BranchId>) -> Result<Answer, Error> {
         let unfinished = self.coordinator.unfinished().await?;
         let is_kept = |one: &BranchId| unfinished.contains(one.transaction_id.as_str());
-        let (found, finished): (Vec<_>, Vec<_>) = branches.into_iter().partition(is_kept);
+        let (mut found, mut finished): (Vec<_>, Vec<_>) = branches.into_iter().partition(is_kept);
         let delete = async |connection: &mut Connection| {
-            self.check_not_restored(connection).await?;
-            self.tables.delete_proofs(connection, low_water, &finished).await
+            let is_stored = self.progress.store(connection, &step).await?;
+            if is_stored {
+                self.tables.delete_proofs(connection, &finished).await?;
+            }
+            Ok::<_, Error>(is_stored)
         };
-        if !finished.is_empty() {
-            self.write(delete).await?;
-            self.note_stored((0, low_water));
+        if !finished.is_empty() && !self.write(delete).await? {
+            found.append(&mut finished);
         }
         let marks = Marks::default();
         Ok(Answer::Proofs { found, marks })
@@ -230,13 +205,13 @@ impl<'a> Work<'a> {
         let scan = async |connection: &mut Connection| {
             if sweep.checks {
                 connection.check_again(self.database).await?;
+                other_logs::report_changes(connection, self.coordinator, self.tables, &self.other_logs)
+                    .await?;
             }
-            if !sweep.is_brief {
-                self.check_not_restored(connection).await?;
-            }
-            if let Some(progress) = sweep.progress {
-                self.tables.store_progress(connection, progress).await?;
-                self.note_stored(progress);
+            match &sweep.progress {
+                Some(step) => drop(self.progress.store(connection, step).await?),
+                None if sweep.is_brief => {}
+                None => self.progress.check_not_restored(connection).await?,
             }
             Ok(Scan {
                 now: sweep.now,
@@ -302,13 +277,6 @@ impl<'a> Work<'a> {
             result => Ok(result?.map_err(str::to_owned)),
         }
     }
-}
-
-fn unchanged(is_unchanged: bool) -> Result<(), Error> {
-    let why = "the agent's tables were replaced with other or older ones while it was running";
-    is_unchanged
-        .then_some(())
-        .ok_or_else(|| Error::Stored(why.into()))
 }
 
 fn flat(batch: &Batch) -> Vec<BranchId> {

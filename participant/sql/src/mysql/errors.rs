@@ -19,7 +19,17 @@ const ENDING_CONFLICTS: [u16; 5] = [1213, 1613, 1614, 1020, 3101];
 /// No schema is selected, the table is missing, or a column got NULL because the identity is another.
 const NOT_THE_AGENTS: [u16; 3] = [1046, 1146, 1048];
 const DENIED: [u16; 3] = [1044, 1142, 1143];
+/// Access is denied, the host is not allowed, the password has expired, or the account is locked.
+const REFUSED_LOGINS: [u16; 8] = [1044, 1045, 1698, 1130, 1820, 1862, 3118, 4151];
 const DUPLICATES: [&str; 3] = ["1022", "1062", "1586"];
+
+/// Explains why the pool gave no connection.
+pub(super) fn no_connection(database: &str, error: &mysql_async::Error) -> Error {
+    match code(error) {
+        Some(code) if REFUSED_LOGINS.contains(&code) => Error::login_refused(database, describe(error)),
+        _ => Error::unreachable(database, describe(error)),
+    }
+}
 
 /// Explains the error of one of the application's statements.
 pub(super) fn failure(database: &str, error: mysql_async::Error) -> Error {

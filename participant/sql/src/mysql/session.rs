@@ -44,7 +44,7 @@ impl Pool for mysql_async::Pool {
     fn open(&self, plan: Plan) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
         Box::pin(async move {
             let conn = self.get_conn().await;
-            let conn = conn.map_err(|error| Error::unreachable(&plan.database, describe(&error)))?;
+            let conn = conn.map_err(|error| super::errors::no_connection(&plan.database, &error))?;
             let mut session = MySqlSession {
                 conn: Some(conn),
                 xid: plan.id.for_mysql(),

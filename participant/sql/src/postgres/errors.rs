@@ -10,6 +10,14 @@ use crate::Error;
 /// A setting that does not exist. A commit asks for it, and so fails, if the transaction is not the library's any more.
 pub(super) const ENDED: &str = "covenant.ended_by_application";
 
+/// Explains why the pool gave no connection.
+pub(super) fn no_connection(database: &str, error: &tokio_postgres::Error) -> Error {
+    match code(error) {
+        Some("28000" | "28P01") => Error::login_refused(database, describe(error)),
+        _ => Error::unreachable(database, describe(error)),
+    }
+}
+
 /// Explains the error of one of the application's statements.
 pub(super) fn failure(database: &str, error: tokio_postgres::Error) -> Error {
     let (database, message) = (database.to_owned(), describe(&error));

@@ -48,7 +48,7 @@ impl Pool for deadpool_postgres::Pool {
         Box::pin(async move {
             let client = self.get().await.map_err(|error| match error {
                 deadpool_postgres::PoolError::Backend(error) => {
-                    Error::unreachable(&plan.database, describe(&error))
+                    super::errors::no_connection(&plan.database, &error)
                 }
                 other => Error::unreachable(&plan.database, other),
             })?;

@@ -35,7 +35,8 @@ impl Report {
     }
 
     /// Whether the books agree. `lost` has the keys that `reconcile` has listed, whose rows an operator may have changed.
-    pub(super) fn is_true(&self, books: &Books, lost: &BTreeSet<String>) -> bool {
+    /// While the shop `has_doubt`, any key may be among them.
+    pub(super) fn is_true(&self, books: &Books, lost: &BTreeSet<String>, has_doubt: bool) -> bool {
         let rows_of = |id: &String| books.iter().filter(|book| book.contains_key(id)).count();
         let (rows, is_lost) = (
             Vec::from_iter(self.ids.iter().map(rows_of)),
@@ -50,7 +51,7 @@ impl Report {
                 total == 0 && (!self.was_half_done || EARLY_FAILURES.contains(&error.reason()))
             }
             Effect::Unknown => total == 0 || total == books.len() && is_whole || is_lost && total == 1,
-            Effect::Partial => is_lost,
+            Effect::Partial => is_lost || has_doubt && total == 0,
             Effect::Earlier => {
                 let has_key = |book: &BTreeMap<_, String>| book.values().any(|key| *key == self.key);
                 total == 0 && (is_lost || books.iter().all(has_key))

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
+use covenant_client::{UnixMillis, unix_now};
 use covenant_sql::{Client, Covenant, Error};
 use futures_util::future::join_all;
 use serde_json::json;
@@ -25,6 +26,8 @@ const SOME: usize = 4;
 pub(super) struct Half {
     pub(super) key: String,
     pub(super) lacking: String,
+    /// When its call began and ended.
+    pub(super) placed: [UnixMillis; 2],
 }
 
 pub(super) struct Shop {
@@ -40,6 +43,10 @@ pub(super) struct Shop {
     to_repeat: RefCell<Vec<String>>,
     /// Whether those orders are still as the accident left them.
     is_uncorrected: Cell<bool>,
+    /// Whether "orders" may have lost keys that nobody can name, so that every key is refused.
+    pub(super) has_doubt: Cell<bool>,
+    /// When the call of each transaction began and ended.
+    placed: RefCell<BTreeMap<String, [UnixMillis; 2]>>,
     /// The calls that have not been compared with the books yet, and how often each answer was.
     reports: RefCell<Vec<Report>>,
     told: RefCell<BTreeMap<String, usize>>,
@@ -61,6 +68,8 @@ impl Shop {
             lost: RefCell::default(),
             to_repeat: RefCell::default(),
             is_uncorrected: Cell::default(),
+            has_doubt: Cell::default(),
+            placed: RefCell::default(),
             reports: RefCell::default(),
             told: RefCell::default(),
         })
@@ -105,6 +114,7 @@ impl Shop {
             .pop()
             .unwrap_or_else(|| format!("order-{}", self.sent.get()));
         let (mut ids, was_uncorrected) = (Vec::new(), self.is_uncorrected.get());
+        let began = unix_now();
         let ran = covenant.run(key, |tx| {
             ids.push(tx.id().to_owned());
             async move {
@@ -115,6 +125,8 @@ impl Shop {
             }
         });
         let error = ran.await.err();
+        let times = ids.iter().map(|id| (id.clone(), [began, unix_now()]));
+        self.placed.borrow_mut().extend(times);
         if error.is_none() {
             self.committed.update(|committed| committed + 1);
             self.confirmed.borrow_mut().insert(key.clone());
@@ -137,7 +149,7 @@ impl Shop {
             let holds = books
                 .each_ref()
                 .map(|book| book.iter().filter(|(_, key)| **key == report.key));
-            check.look(report.is_true(&books, &lost), || {
+            check.look(report.is_true(&books, &lost, self.has_doubt.get()), || {
                 format!(
                     "{report:?}, but the databases hold {:?}",
                     holds.map(Vec::from_iter)
@@ -205,7 +217,8 @@ impl Shop {
         for (has, other, lacking) in [(&orders, &stock, STOCK), (&stock, &orders, ORDERS)] {
             for (id, key) in has.iter().filter(|(id, _)| !other.contains_key(*id)) {
                 let (key, lacking) = (key.clone(), lacking.to_owned());
-                halves.insert(id.clone(), Half { key, lacking });
+                let placed = self.placed.borrow().get(id).copied().unwrap_or_default();
+                halves.insert(id.clone(), Half { key, lacking, placed });
             }
         }
         Ok(halves)
@@ -238,6 +251,23 @@ impl Shop {
     pub(super) async fn delete(&self, names: &str, id: &str) -> Result<()> {
         self.run(names, &format!("DELETE FROM entry WHERE transaction_id = '{id}'"))
             .await
+    }
+
+    /// Completes or undoes an order whose key the coordinator does not know.
+    pub(super) async fn correct_with_key(
+        &self,
+        id: &str,
+        Half { key, lacking, .. }: &Half,
+        completes: bool,
+    ) -> Result<()> {
+        let of_key = if completes {
+            self.insert(lacking, key, id).await?;
+            format!("INSERT INTO covenant_agent.key VALUES ('{key}', '{id}') ON CONFLICT DO NOTHING")
+        } else {
+            self.delete(&format!("{ORDERS} {STOCK}"), id).await?;
+            format!("DELETE FROM covenant_agent.key WHERE transaction_id = '{id}'")
+        };
+        self.run(ORDERS, &of_key).await
     }
 
     async fn run(&self, names: &str, sql: &str) -> Result<()> {

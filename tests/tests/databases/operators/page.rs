@@ -4,13 +4,13 @@ use covenant_tests::databases::Databases;
 use covenant_tests::prelude::*;
 
 /// The operator anne, signed in.
-pub(super) struct Visitor {
+pub(crate) struct Visitor {
     url: String,
     cookies: tempfile::TempDir,
 }
 
 impl Visitor {
-    pub(super) async fn sign_in(databases: &Databases) -> Result<Self> {
+    pub(crate) async fn sign_in(databases: &Databases) -> Result<Self> {
         let anne = Self {
             url: databases.coordinator.ready().text("page")?.to_owned(),
             cookies: scratch()?,
@@ -25,7 +25,7 @@ impl Visitor {
         Ok(curl.exits(0).await?.stdout)
     }
 
-    pub(super) async fn get(&self, path: &str) -> Result<String> {
+    pub(crate) async fn get(&self, path: &str) -> Result<String> {
         self.fetch(path, "").await
     }
 

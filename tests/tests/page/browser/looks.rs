@@ -26,6 +26,7 @@ const PAGES: &str = "\
 /participant?name=ledger-b | It is disconnected
 /branches?participant=ledger-b | PREPARED | bob +1,000.00 THB
 /heuristics | No heuristic is open
+/losses | No database is known to lack a commit
 /quarantine | No record is in quarantine
 /books?run=yes | Compared
 /audit | admin | *

@@ -30,7 +30,8 @@ and `covenant in-doubt` lists it as UNDECIDED.
 A ledger keeps its lineage, so that decisions still reach its prepared branches. If it lacks commits, its
 coordinator does not let it join (STATE_ROLLED_BACK).
 
-For all the steps, see `Restore a coordinator` and `Restore a ledger` in docs/operating/runbook.md.
+For all the steps, see `Restore a coordinator` in docs/operating/runbook.md, or `Restore a ledger` in
+docs/reference/ledger.md.
 
 Exit codes:
   0   restored
@@ -202,7 +203,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<Exit, Failure> {
         (
             "same lineage".to_owned(),
             next,
-            "docs/operating/runbook.md, Restore a ledger",
+            "docs/reference/ledger.md, Restore a ledger",
         )
     };
     restore.finish(&args.by.entry("Restore", &backup, &after))?;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use covenant_agent::xa::{self, Tag, XaId};
 use covenant_client::v1::{
     BranchState, Database, DatabaseBranch, DatabaseBranchState as State, DescribeTransactionResponse,
-    ListTransactionsRequest, Outcome, Tree,
+    ListTransactionsRequest, Loss, Outcome, Tree,
 };
 use covenant_client::{Client, Error, View};
 use covenant_kit::READ_TIMEOUT;
@@ -147,6 +147,26 @@ fn is_acknowledged(branch: &DatabaseBranch, view: &View) -> bool {
             && one.state() == BranchState::Committed
             && listed(&view.transaction_id, &one.participant, &one.operation).contains(&branch.xa_id)
     })
+}
+
+/// A sentence for each database that lacks this transaction or may lack it, until an operator has settled that.
+pub async fn loss_warnings(client: &Client, id: &str) -> Result<Vec<String>, Error> {
+    if !is_sql_id(id) {
+        return Ok(Vec::new());
+    }
+    let all = client.operators().all_losses(READ_TIMEOUT).await?;
+    let warning = |one: &Loss| {
+        let lacks = if one.until.is_some() { "may lack" } else { "lacks" };
+        format!(
+            "The database {} {lacks} its part; `covenant reconcile` lists it.",
+            one.database
+        )
+    };
+    Ok(all
+        .iter()
+        .filter(|one| one.id == id && !one.hazard)
+        .map(warning)
+        .collect())
 }
 
 /// The branches of one transaction in the databases.

@@ -222,6 +222,8 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
             format!("covenant cluster list{endpoint}")
         }
         ("DISK_FULL", ..) => "df".to_owned(),
+        ("DATA_DIRECTORY_LOST", ..) => format!("covenant backup --to saved.backup{endpoint}"),
+        ("CLIENT_FAILING", ..) => "covenant explain CLIENT_FAILING".to_owned(),
         ("CLOCK_BEHIND", ..) => "date".to_owned(),
         ("CERTIFICATE_EXPIRING", ..) => "covenant pki list".to_owned(),
         ("TLS_FILES", ..) => "ls -lL FILE".to_owned(),
@@ -231,7 +233,7 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
             option("--participant", name)
         ),
         ("UNDECIDABLE", ..) => in_doubt::ASK_PARTICIPANT.to_owned(),
-        ("COMMITS_LOST", ..) => format!("covenant reconcile{endpoint}"),
+        ("COMMITS_LOST" | "LOG_REPLACED", ..) => format!("covenant reconcile{endpoint}"),
         ("DATABASE_UNAVAILABLE", ..) => "covenant database check URL".to_owned(),
         (
             "IN_DOUBT_TOO_LONG"

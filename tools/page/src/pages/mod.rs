@@ -3,6 +3,7 @@
 mod databases;
 mod events;
 mod in_doubt;
+mod losses;
 mod needs;
 mod notifications;
 mod overview;
@@ -44,6 +45,7 @@ pub(crate) async fn show(visit: &Visit) -> Result<Page> {
         "/participant" => participants::one(visit).await,
         "/branches" => participants::branches(visit).await,
         "/heuristics" => records::heuristics(visit).await,
+        "/losses" => losses::page(visit).await,
         "/quarantine" => records::quarantine(visit).await,
         "/certificates" => records::certificates(visit).await,
         "/audit" => records::audit(visit).await,
@@ -58,7 +60,10 @@ pub(crate) async fn show(visit: &Visit) -> Result<Page> {
 }
 
 pub(crate) fn may_refresh(path: &str) -> bool {
-    !["/order", "/result", "/books", "/states", "/codes", "/runbook"].contains(&path)
+    ![
+        "/order", "/result", "/books", "/losses", "/states", "/codes", "/runbook",
+    ]
+    .contains(&path)
 }
 
 /// The rows of the requested page among `count`, and the token of the next page.

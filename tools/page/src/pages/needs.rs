@@ -23,7 +23,8 @@ const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The page for each command that `covenant status` proposes.
-const NEXT: [(&str, &str); 12] = [
+const NEXT: [(&str, &str); 13] = [
+    ("reconcile", "/losses"),
     ("quarantine", "/quarantine"),
     ("event", "/consumers"),
     ("saga get", "/sagas"),
@@ -142,9 +143,11 @@ async fn card(visit: &Visit, group: &[&Need], is_detailed: bool) -> Block {
         "DRAINED" => ("warn", buttons(visit, "undrain", &[name])),
         "RETRIES_PAUSED" if count == 1 => ("warn", buttons(visit, "resume", &[id])),
         "SUSPECT" => ("bad", buttons(visit, "clear-suspect", &[])),
-        "RETRIES_PAUSED" | "SUSPECT_CLEARED" | "CERTIFICATE_EXPIRING" | "CONSUMER_BEHIND" => {
-            ("warn", Line::default())
-        }
+        "RETRIES_PAUSED"
+        | "SUSPECT_CLEARED"
+        | "CERTIFICATE_EXPIRING"
+        | "CONSUMER_BEHIND"
+        | "CLIENT_FAILING" => ("warn", Line::default()),
         _ => ("bad", Line::default()),
     };
     let title = title(&need.code);

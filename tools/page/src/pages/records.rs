@@ -7,7 +7,7 @@ use covenant_operator::view::{self, audit, lists, status};
 use covenant_operator::{orders::is_unjudged, states};
 use serde_json::json;
 
-use super::{PAGE_SIZE, ask_participants, needs, per_participant, whole, window};
+use super::{PAGE_SIZE, ask_participants, losses, needs, per_participant, whole, window};
 use crate::admin::buttons;
 use crate::audit::{count_entries, entries};
 use crate::cells::{facts, row, row_with};
@@ -152,7 +152,7 @@ pub(super) async fn books(visit: &Visit) -> Result<Page> {
         .hidden("run", "yes")
         .filled(&visit.query);
     let form = Section::new("").text("This compares the ledgers with what the coordinator decided. It changes nothing, and may take a while. Amounts here are in minor units: 150 is 1.50.").with(form);
-    let page = Page::new("Books").with(form.links(runbook::link("Books")));
+    let page = Page::new("Books").with(form.links(runbook::link("Compare the books")));
     if visit.query.given("run").is_none() {
         return Ok(page);
     }
@@ -202,6 +202,7 @@ pub(super) async fn books(visit: &Visit) -> Result<Page> {
     ];
     Ok(page
         .with(Section::new("Differences").table(rows, ""))
+        .with(losses::affected(visit, &report)?)
         .with(compared.with(facts("", &counts, &report))))
 }
 

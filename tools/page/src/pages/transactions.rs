@@ -6,7 +6,7 @@ use covenant_client::v1::{
 use covenant_client::{TransactionPage, View};
 use covenant_kit::READ_TIMEOUT;
 use covenant_kit::table::cell;
-use covenant_operator::databases::OfTransaction;
+use covenant_operator::databases::{OfTransaction, loss_warnings};
 use covenant_operator::view::transaction::{self, COLUMNS, DEADLINE, TIMELINE, WAIT};
 use covenant_operator::{search, states, view};
 use serde_json::{Value, json};
@@ -129,7 +129,14 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
     let item = json!(transaction::object(&one));
     let found = OfTransaction::read(&visit.session.client, id, &seen).await?;
     let in_databases = databases::of_transaction(visit, &found);
-    let page = head(visit, &seen, &one, &item, &found.warnings());
+    let lost = loss_warnings(&visit.session.client, id).await?;
+    let page = head(
+        visit,
+        &seen,
+        &one,
+        &item,
+        &[&lost[..], &found.warnings()].concat(),
+    );
     if one.xid.is_none() {
         return Ok(page.with(in_databases).with(ask_participants(visit)));
     }

@@ -63,12 +63,13 @@ leaves the ledgers' part of the same transaction alone.
   BRANCH_STUCK               the agent cannot finish a branch
   BRANCH_COMMITTED_MANUALLY  a branch was committed, although it had to be rolled back
   HAZARD, BRANCH_LOST        a transaction committed, but its branch is gone without a proof
-  COMMITS_LOST               a failover or a restore has lost commits of the database
+  COMMITS_LOST               a failover or a restore has lost commits of the database, or may have
+  LOG_REPLACED               the databases have worked with another log than this coordinator's
 
 A second table has each affected transaction, with its key and the databases that have it and lack it:
 
   LOST       it committed, and a database lacks it; correct the data, then run `covenant reconcile settle`
-  UNKNOWN    a span of time whose lost transactions cannot be named; settle it in the same way
+  UNKNOWN    a span of time or a transaction that may be lost, or a lost log; check, and settle it in the same way
   HALF_DONE  its decision is lost, but a proof or a key shows that it committed; use `covenant branch resolve`
   UNDECIDED  its decision is lost, and no database shows that it committed
 

@@ -2,7 +2,7 @@
 
 use clap::builder::NonEmptyStringValueParser;
 use covenant_client::{Error, Outcome, UnixMillis};
-use covenant_operator::databases::OfTransaction;
+use covenant_operator::databases::{OfTransaction, loss_warnings};
 
 use super::filter::{self, FilterArgs, State};
 use super::outcome;
@@ -122,10 +122,9 @@ pub(super) async fn show(args: ShowArgs) -> Result<Exit, Failure> {
         .with_object("tree", in_databases.tree.as_ref().map(tree::object));
     args.output.one(&shown, |_| tables)?;
     in_databases.tree_note().iter().for_each(|note| say(note));
-    in_databases
-        .warnings()
-        .iter()
-        .for_each(|warning| say(&format!("warning: {warning}")));
+    for warning in [loss_warnings(&client, &args.id).await?, in_databases.warnings()].concat() {
+        say(&format!("warning: {warning}"));
+    }
     let is_known = answer.transaction.is_some_and(|known| known.xid.is_some());
     if !is_known && covenant_agent::xa::first_run(&args.id).is_some() {
         say(&format!(

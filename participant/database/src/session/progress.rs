@@ -1,0 +1,99 @@
+//! Stores the position and the low-water mark, unless the database was restored (A22).
+//!
+//! A dump can be loaded without breaking a connection. A mark that is written over its older one would erase the evidence
+//! that the next inventory needs. So each write is a transaction that locks the row, and first checks what the database has.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use covenant_agent::BranchId;
+use covenant_rules::{Floor, Incarnation, Lineage, Lsn, UnixMillis, Xid};
+
+use crate::Error;
+use crate::connection::Connection;
+use crate::tables::{self, Start, Tables};
+
+/// The most proofs that one statement looks for.
+const CHUNK: usize = 2_000;
+
+/// What to store.
+pub(super) struct Step {
+    /// The coordinator's clock.
+    pub(super) now: UnixMillis,
+    pub(super) position: Lsn,
+    pub(super) low_water: Floor,
+    /// The branches that this session has seen committed, between the stored mark and the new one.
+    pub(super) proven: Vec<(BranchId, Xid)>,
+}
+
+pub(super) struct Progress {
+    tables: Tables,
+    identity: Lineage,
+    pub(super) incarnation: Incarnation,
+    /// A position and a low-water mark that the database has certainly stored.
+    stored: Mutex<(Lsn, Floor)>,
+    /// The proofs that the inventory found, until the mark has been raised. Whoever writes holds this lock.
+    inherited: tokio::sync::Mutex<Vec<BranchId>>,
+}
+
+impl Progress {
+    pub(super) fn new(tables: Tables, identity: Lineage, start: Start, inherited: Vec<BranchId>) -> Self {
+        Self {
+            tables,
+            identity,
+            incarnation: start.incarnation,
+            stored: Mutex::new((start.position, start.marks.low_water)),
+            inherited: inherited.into(),
+        }
+    }
+
+    pub(super) fn stored(&self) -> MutexGuard<'_, (Lsn, Floor)> {
+        self.stored.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) async fn check_not_restored(&self, connection: &mut Connection) -> Result<(), Error> {
+        self.check_marks(connection).await?;
+        Error::unless_unchanged(tables::describe(connection).await?.1 == self.identity)
+    }
+
+    pub(super) async fn check_marks(&self, connection: &mut Connection) -> Result<(), Error> {
+        let (position, mark) = *self.stored();
+        let start = self.tables.own_start(connection, self.incarnation).await?;
+        // The position rises even while a hazard holds the mark back.
+        Error::unless_unchanged(start.position >= position && start.marks.low_water >= mark)
+    }
+
+    /// Returns whether the database has the step's mark now. It has not while a dump is being loaded.
+    pub(super) async fn store(&self, connection: &mut Connection, step: &Step) -> Result<bool, Error> {
+        let mut inherited = self.inherited.lock().await;
+        let (position, mark) = *self.stored();
+        if step.position <= position && step.low_water <= mark {
+            return self.check_not_restored(connection).await.map(|()| true);
+        }
+        // A dump that is older than the last write has an older row. A newer one can lack only these commits.
+        let mut expected = Vec::new();
+        if mark < step.low_water {
+            let unmarked = step.proven.iter().filter(|(_, xid)| !xid.is_below(mark));
+            expected.extend(unmarked.map(|(branch, _)| branch).chain(&*inherited).cloned());
+        }
+        let write = async |connection: &mut Connection| {
+            self.tables.lock(connection).await?;
+            self.check_not_restored(connection).await?;
+            for branches in expected.chunks(CHUNK) {
+                let (found, _) = self.tables.proofs(connection, branches).await?;
+                Error::unless_unchanged(!found.contains(&false))?;
+            }
+            let may_rise = expected.is_empty() || !connection.is_loading_dump().await?;
+            let next = (
+                position.max(step.position),
+                if may_rise { mark.max(step.low_water) } else { mark },
+            );
+            self.tables.store(connection, next, step.now).await.map(|()| next)
+        };
+        let next = connection.in_transaction(write).await?;
+        *self.stored() = next;
+        if mark < next.1 {
+            *inherited = Vec::new();
+        }
+        Ok(step.low_water <= next.1)
+    }
+}

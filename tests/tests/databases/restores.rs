@@ -1,0 +1,245 @@
+//! No loss goes unseen, whenever a dump is loaded and whatever is lost with it (A22, A23).
+
+use covenant_tests::databases::{Database, Databases, Dump, Kind, RESTORE, SchemaCopy, Setup, Standby};
+use covenant_tests::prelude::*;
+
+use crate::agent::{create_tables, has_no_proofs, hold};
+use crate::losses::{place, retry_is_refused};
+use crate::operators::Visitor;
+
+const SEPARATE: Setup = Setup {
+    postgres: &[],
+    mysql: &[],
+    coordinator: None,
+    separate_agents: true,
+    ledger: false,
+};
+
+/// Waits until both agents have stored their marks above every commit.
+async fn are_swept(databases: &Databases) -> Result<()> {
+    for database in databases.both() {
+        eventually(async || has_no_proofs(database).await).await?;
+    }
+    Ok(())
+}
+
+async fn begin(setup: Setup<'_>) -> Result<Databases> {
+    let databases = setup.start().await?;
+    create_tables(&databases).await?;
+    place(&databases, 1).await?;
+    are_swept(&databases).await.map(|()| databases)
+}
+
+async fn is_listed(databases: &Databases, id: &str, lacks: &str) -> Result<()> {
+    let row = format!("transaction_id={id} state=LOST lacks={lacks}");
+    eventually(async || {
+        databases
+            .json(1, "reconcile")
+            .await?
+            .row("affected", &row)
+            .map(drop)
+    })
+    .await
+}
+
+/// When the agent last stored its marks.
+async fn stored(database: &Database) -> Result<i64> {
+    let prefix = if database.kind == Kind::Postgres {
+        "covenant_agent."
+    } else {
+        "covenant_"
+    };
+    database
+        .number(&format!(
+            "SELECT log_position FROM {prefix}mark WHERE tag LIKE 't%'"
+        ))
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a22_a_dump_with_the_newest_marks_is_noticed_by_the_proof_that_it_lacks() -> Result<()> {
+    let databases = begin(SEPARATE).await?;
+    let (agents, [orders, stock]) = (databases.agents.as_ref().context("no agents")?, databases.both());
+    let (dump, copy) = (Dump::of(orders).await?, SchemaCopy::of(stock, "copy").await?);
+    let lost = place(&databases, 2).await?;
+    agents.pause()?;
+    tokio::try_join!(dump.load(orders), copy.load(stock, &copy.tables))?;
+    agents.go_on()?;
+    is_listed(&databases, &lost.id, r#"["orders","stock"]"#).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a22_the_mark_waits_while_a_dump_has_replaced_it_and_not_yet_the_proofs() -> Result<()> {
+    let mut databases = begin(SEPARATE).await?;
+    let stock = &databases.stock.clone();
+    let (copy, before) = (SchemaCopy::of(stock, "copy").await?, stored(stock).await?);
+    // The server keeps a table's time in whole seconds.
+    let young = "SELECT count(*) FROM information_schema.tables WHERE table_schema = 'stock' AND create_time >= NOW()";
+    eventually(async || {
+        (stock.number(young).await? == 0)
+            .then_some(())
+            .context("they are too young")
+    })
+    .await?;
+    let lost = place(&databases, 2).await?;
+    // The next session has not seen the commit itself, and knows it only from its inventory.
+    databases.agents.take().context("no agents")?.kill()?;
+    let proofs = copy.tables.iter().position(|table| table == "covenant_proof");
+    let (first, rest) = copy.tables.split_at(proofs.context("no proofs")?);
+    copy.load(stock, first).await?;
+    let _agents = databases.agent_command(&databases.both()).spawn()?;
+    eventually(async || {
+        let is_noticed = databases.covenant("reconcile").await?.stdout.contains(&lost.id);
+        (is_noticed || stored(stock).await? > before)
+            .then_some(())
+            .context("it has not swept")
+    })
+    .await?;
+    copy.load(stock, rest).await?;
+    is_listed(&databases, &lost.id, r#"["stock"]"#).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_schema_under_another_name_is_reported_only_if_it_lacks_a_commit() -> Result<()> {
+    let watched = |launch: Launch| launch.watched().unwrap();
+    let setup = Setup {
+        coordinator: Some(&watched),
+        ..SEPARATE
+    };
+    for alarms in [0.0, 1.0] {
+        let mut databases = begin(setup).await?;
+        let older = SchemaCopy::of(&databases.stock, "older").await?;
+        let lost = place(&databases, 2).await?;
+        let whole = SchemaCopy::of(&databases.stock, "whole").await?;
+        let copy = if alarms == 0.0 { whole } else { older };
+        databases.agents.take().context("no agents")?.kill()?;
+        eventually(async || {
+            databases
+                .covenant("status -o json")
+                .await?
+                .json()?
+                .has("joined=0")
+        })
+        .await?;
+        let agents = databases.agent_command(&[&databases.orders]);
+        databases.agents = Some(agents.arg(format!("stock={}", copy.schema.url())).spawn()?);
+        databases.wait_joined().await?;
+        if alarms == 0.0 {
+            databases.json(0, "status").await?.has("needs=[]")?;
+            databases.shows(0, "reconcile", "affected=[]").await?;
+        } else {
+            is_listed(&databases, &lost.id, r#"["stock"]"#).await?;
+            databases
+                .json(1, "status")
+                .await?
+                .row("needs", "code=LINEAGE_CHANGED")?;
+        }
+        let samples = databases.coordinator.samples().await?;
+        assert_eq!(
+            samples.0[r#"covenant_alarms_total{code="LINEAGE_CHANGED"}"#],
+            alarms
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a23_what_a_database_has_lost_with_the_coordinator_is_shown_and_not_doubled() -> Result<()> {
+    let with_page = |launch: Launch| launch.argument("--page=127.0.0.1:0");
+    let setup = Setup {
+        coordinator: Some(&with_page),
+        ..Setup::default()
+    };
+    let (mut databases, standby) = tokio::try_join!(begin(setup), Standby::new())?;
+    let orders = &databases.orders.clone();
+    standby.follow(orders, false).await?;
+    standby.fall_behind(orders).await?;
+    let copied = covenant_kit::parse::time_text(stored(orders).await?.cast_unsigned());
+    place(&databases, 2).await?;
+    are_swept(&databases).await?;
+    // The agent can delete no proof now.
+    let mut lock = databases.stock.admin_session().await?;
+    lock.run("BEGIN; SELECT * FROM covenant_mark FOR UPDATE").await?;
+    let named = place(&databases, 3).await?;
+    databases.coordinator.kill()?;
+    drop(lock);
+    orders.kill().await?;
+    standby.take_over(orders).await?;
+    std::fs::remove_dir_all(databases.coordinator.data_dir())?;
+    // The list outlasts a restart.
+    for _ in 0..2 {
+        databases.coordinator.kill_and_restart().await?;
+        databases.wait_joined().await?;
+    }
+    let status = databases.json(1, "status").await?;
+    status.row("needs", "code=LOG_REPLACED")?;
+    status.row("needs", "code=COMMITS_LOST participant=orders")?;
+    let report = databases.json(1, "reconcile").await?;
+    let doubt = r#"state=UNKNOWN has=["stock"] lacks=["orders"]"#;
+    report.row("affected", &format!("{doubt} transaction_id={}", named.id))?;
+    let span = report.row("affected", &format!("{doubt} time={copied}"))?;
+    ensure!(
+        span.text("until")? > &*copied && report.list("affected")?.len() == 3,
+        "{report}"
+    );
+    retry_is_refused(&databases, 2).await?;
+
+    let anne = Visitor::sign_in(&databases).await?;
+    contains(&anne.get("/").await?, &[r#"href="/losses""#])?;
+    for path in ["/losses", "/books?run=yes"] {
+        let page = anne.get(path).await?;
+        for row in report.list("affected")? {
+            let detail = row.text("detail")?.split('\'').next().unwrap_or_default();
+            contains(&page, &[row.text("transaction_id")?, row.text("until")?, detail])?;
+        }
+    }
+    let page = anne.get(&format!("/transaction?id={}", named.id)).await?;
+    contains(&page, &["orders may lack its part"])?;
+
+    databases.stock.run("DELETE FROM item WHERE id > 1").await?;
+    databases.follow(RESTORE, "settle")?.exits(0).await?;
+    place(&databases, 2).await?;
+    hold(&databases, "1 2").await?;
+    databases.coordinator.kill_and_restart().await?;
+    databases.wait_joined().await?;
+    databases.shows(0, "status", "needs=[]").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a23_a_restored_coordinator_doubts_only_a_database_that_is_behind() -> Result<()> {
+    for is_behind in [false, true] {
+        let mut databases = begin(Setup::default()).await?;
+        let backup = databases.covenant("backup --to c1.backup");
+        backup.dir(databases.directory()).exits(0).await?;
+        let copy = SchemaCopy::of(&databases.stock, "copy").await?;
+        place(&databases, 2).await?;
+        are_swept(&databases).await?;
+        databases.coordinator.kill()?;
+        if is_behind {
+            copy.load(&databases.stock, &copy.tables).await?;
+        }
+        crate::operators::restored::restore(&mut databases).await?;
+        let report = databases.covenant("reconcile -o json").await?.json()?;
+        match is_behind {
+            true => report.has(r#"affected.0.state=UNKNOWN affected.0.lacks=["stock"]"#)?,
+            false => report.has("affected=[]")?,
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a23_the_log_of_a_coordinator_that_shares_the_databases_is_listed_only_until_it_commits() -> Result<()>
+{
+    let first = begin(Setup::default()).await?;
+    let second = Setup::default()
+        .start_on(first.orders.clone(), first.stock.clone())
+        .await?;
+    second
+        .json(1, "status")
+        .await?
+        .has("total_needs=1 needs.0.code=LOG_REPLACED")?;
+    place(&first, 2).await?;
+    second.shows(0, "status", "needs=[]").await?;
+    first.json(0, "status").await?.has("needs=[]")
+}
