@@ -115,6 +115,13 @@ impl Failures {
         }
     }
 
+    /// Forgets the votes of the agent's earlier sessions. It may have been the one that was connected to a former primary.
+    pub(crate) fn note_session(&mut self, name: &Name) {
+        if let Some(database) = self.0.get_mut(name) {
+            database.votes = Recent::default();
+        }
+    }
+
     /// Keeps only the failures that the agent does not explain itself, so that they do not outlast an outage.
     pub(crate) fn retain(&mut self, is_unexplained: impl Fn(&Name) -> bool) {
         self.0.retain(|name, _| is_unexplained(name));
@@ -173,6 +180,20 @@ mod tests {
                 "{seconds:?} at {now}"
             );
         }
+    }
+
+    #[test]
+    fn a20_an_agent_that_has_moved_leaves_its_votes_behind() {
+        let (name, now, mut failures) = (Name::new("orders").unwrap(), Instant::now(), Failures::default());
+        (0..ENOUGH).for_each(|_| failures.vote(&name, "BRANCH_MISSING", now));
+        assert!(failures.of_database(&name, now).is_some());
+        failures.note_session(&name);
+        assert_eq!(
+            failures
+                .of_database(&name, now)
+                .or(failures.of_clients(&name, now).next()),
+            None
+        );
     }
 
     #[test]

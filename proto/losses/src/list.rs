@@ -117,6 +117,12 @@ impl Losses {
         })
     }
 
+    /// Whether a lost transaction of this database waits for an operator.
+    #[must_use]
+    pub fn has_open(&self, name: &Name) -> bool {
+        self.open.get(name.as_str()).is_some_and(|open| !open.is_empty())
+    }
+
     /// The records that a checkpoint must keep.
     pub fn records(&self) -> impl Iterator<Item = &LossRecord> {
         self.entries.values()

@@ -122,6 +122,7 @@ impl Driver {
             tracing::info!(participant = %session.name, session = id, held_back, "joined");
         }
         self.databases.lost_tail.note_welcome(&session.name);
+        self.operators.tally.failures.note_session(&session.name);
         session.send_queue.welcome(frame::welcome(&frame::Welcome {
             version: session.version,
             lineage: self.machine.lineage(),

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use covenant_agent::xa::XaId;
 use covenant_codec::Audited;
@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use tonic::{Code, Request, Response, Status};
 
 use crate::clock::unix_millis;
-use crate::databases::Lookup;
+use crate::databases::{Lookup, millis};
 use crate::driver::{Driver, Handle, Pending};
 use crate::grpc::operators::admin;
 use crate::grpc::{Rpc, page};
@@ -30,7 +30,10 @@ const MAX_ASKED: usize = 1_000;
 /// How long an agent may take to fetch a lookup and to answer it.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a settlement checks whether an agent has joined.
+/// How long a settlement waits for an agent to store its mark.
+const MARK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often a settlement checks whether an agent has joined or reported.
 const REJOIN_PERIOD: Duration = Duration::from_millis(50);
 
 pub(crate) struct LossApi(pub(crate) Handle);
@@ -92,6 +95,7 @@ impl LossService for LossApi {
                 pending.wait().await?;
             }
             durable.await;
+            wait_for_marks(&self.0, &found).await?;
         }
         let settled = settled.into_iter().collect();
         Ok(Response::new(SettleLossesResponse { settled }))
@@ -164,6 +168,34 @@ async fn wait_for_agents(handle: &Handle, ids: &BTreeSet<String>) -> Result<(), 
         }
         tokio::time::sleep(REJOIN_PERIOD).await;
     }
+}
+
+/// Gives the agents that have no loss left the time to store their marks. Until they have, a restart or a dump would have
+/// the settled losses listed again (A15). Each sweep ends with a report, and the second one began after the settlement.
+async fn wait_for_marks(handle: &Handle, settled: &[Found]) -> Result<(), Status> {
+    let names = settled
+        .iter()
+        .filter_map(|(_, one)| Name::new(&one.database).ok());
+    let (mut waiting, until) = (BTreeSet::from_iter(names), Instant::now() + MARK_TIMEOUT);
+    let mut reports = BTreeMap::<Name, BTreeSet<_>>::new();
+    while !waiting.is_empty() && Instant::now() < until {
+        let look = move |driver: &mut Driver| {
+            let reported = |name: Name| {
+                let time = millis(driver.databases.agents.report(&name)?.summary.reported);
+                (driver.is_connected(&name) && !driver.feed.losses.has_open(&name)).then_some((name, time))
+            };
+            Ok(Vec::from_iter(waiting.into_iter().filter_map(reported)))
+        };
+        let is_due = |(name, time): (Name, _)| {
+            let seen = reports.entry(name.clone()).or_default();
+            seen.insert(time);
+            // The first report is from before the settlement.
+            (seen.len() < 3).then_some(name)
+        };
+        waiting = handle.call(look).await?.into_iter().filter_map(is_due).collect();
+        tokio::time::sleep(REJOIN_PERIOD * u32::from(!waiting.is_empty())).await;
+    }
+    Ok(())
 }
 
 /// A loss, with its attempt if it is a hazard.
