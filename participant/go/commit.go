@@ -180,7 +180,7 @@ func unlessHalfDone(aborted *Error) *Error {
 	case "BRANCH_NOT_PREPARED":
 		return newError(ErrHeuristic, aborted.Code, "a branch was finished manually before the vote, and may have committed; %s", aborted.Message)
 	case keyLost:
-		return newError(ErrHeuristic, keyLost, "an earlier run with this key is half done, so do not repeat the work; %s", aborted.Message)
+		return newError(ErrHeuristic, keyLost, "an earlier run with this key may be half done, so do not repeat it yet; %s", aborted.Message)
 	}
 	return aborted
 }

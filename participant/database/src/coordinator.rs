@@ -204,17 +204,14 @@ impl Coordinator {
         self.call(tolerant).await
     }
 
-    /// Whether a database holds the agent's name. An older coordinator does not say.
-    pub(crate) async fn is_name_held(&self) -> Result<bool, Error> {
+    /// The database that holds the agent's name. An older coordinator names none.
+    pub(crate) async fn holder(&self) -> Result<v1::GetHolderResponse, Error> {
         let (mut service, database) = (
             AdmissionServiceClient::new(self.channel.clone()),
             self.name.to_string(),
         );
         let call = service.get_holder(self.request(v1::GetHolderRequest { database }));
-        Ok(self
-            .call_if_known(call)
-            .await?
-            .is_some_and(|holder| holder.identity.is_some()))
+        Ok(self.call_if_known(call).await?.unwrap_or_default())
     }
 
     pub(crate) async fn report_other_logs(&self, logs: Vec<v1::OtherLog>) -> Result<(), Error> {

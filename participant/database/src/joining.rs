@@ -74,7 +74,8 @@ pub(crate) async fn join(
     if log.is_joined && memory.own.is_none() {
         return Err(Error::Replaced);
     }
-    let is_new = log.acknowledged.is_none() && !coordinator.is_name_held().await?;
+    let holder = coordinator.holder().await?;
+    let is_new = log.acknowledged.is_none() && holder.identity.is_none();
     let mut connection = database.open(is_new).await?;
     let tables = Tables {
         tag: Tag::of(coordinator.name.as_str()),
@@ -85,7 +86,14 @@ pub(crate) async fn join(
         is_old_copy,
         compared,
         proven,
-    } = greeting(&mut connection, coordinator, tables, (&log, is_new), memory).await?;
+    } = greeting(
+        &mut connection,
+        coordinator,
+        tables,
+        (&log, is_new, holder.incarnation),
+        memory,
+    )
+    .await?;
     let other_logs = other_logs::report(&mut connection, coordinator, tables, log.now).await?;
     let (outbound, frames) = mpsc::channel(MAX_UNSENT_FRAMES);
     let greeting = JoinRequest {
@@ -147,13 +155,15 @@ async fn greeting(
     connection: &mut Connection,
     coordinator: &Coordinator,
     tables: Tables,
-    (log, is_new): (&Log, bool),
+    (log, is_new, highest): (&Log, bool, u64),
     memory: &mut Memory,
 ) -> Result<Greeting, Error> {
     let (server, lineage) = tables::describe(connection).await?;
     memory.server = server;
     let last = tables.start(connection).await?;
-    let own = last.filter(|start| Some(start.incarnation) == memory.own);
+    // A dump has the incarnation of its time, and the coordinator would take that for a second copy of the database.
+    let own =
+        last.filter(|start| Some(start.incarnation) == memory.own && start.incarnation.counter >= highest);
     if own.is_none() && log.is_joined {
         memory.own = None;
         return Err(Error::Replaced);
@@ -191,7 +201,7 @@ async fn greeting(
         {
             return Err(Error::tables_missing());
         }
-        None => tables.raise_incarnation(connection, last).await?,
+        None => tables.raise_incarnation(connection, last, highest).await?,
     };
     memory.own = Some(start.incarnation);
     memory.connections += 1;

@@ -48,7 +48,8 @@ pub(crate) async fn report(
 ) -> Result<Vec<OtherLog>, Error> {
     let marks = marks(connection, tables).await?;
     if marks.is_empty() {
-        return Ok(marks);
+        // The database may be an empty one, or a copy from before a log that is lost.
+        return coordinator.report_other_logs(Vec::new()).await.map(|()| marks);
     }
     // The proofs are read last, because another session may be committing a branch now.
     let prepared = connection

@@ -106,25 +106,26 @@ impl Tables {
             .ok_or(Error::Replaced)
     }
 
-    /// Raises the incarnation above that of `last`. If another agent does the same, one of them fails.
+    /// Raises the incarnation above that of `last`, and above `highest`. If another agent does the same, one of them fails.
     pub(crate) async fn raise_incarnation(
         self,
         connection: &mut Connection,
         last: Option<Start>,
+        highest: u64,
     ) -> Result<Start, Error> {
         // The columns are signed.
         let bits = getrandom::u64()
             .map_err(|why| Error::Unavailable(format!("there are no random numbers: {why}")))?
             >> 1;
         let before = last.map_or(0, |last| last.incarnation.counter);
-        let (prefix, counter) = (connection.prefix(), before + 1);
+        let (prefix, counter) = (connection.prefix(), before.max(highest) + 1);
         let raise = match last {
             Some(_) => format!(
                 "UPDATE {prefix}mark SET incarnation = {counter}, bits = {bits} WHERE {} AND incarnation = {before}",
                 self.key()
             ),
             None => format!(
-                "INSERT INTO {prefix}mark (tag, log, incarnation, bits) VALUES ('{}', '{:032x}', 1, {bits})",
+                "INSERT INTO {prefix}mark (tag, log, incarnation, bits) VALUES ('{}', '{:032x}', {counter}, {bits})",
                 self.tag, self.log.0
             ),
         };

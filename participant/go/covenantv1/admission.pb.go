@@ -74,7 +74,9 @@ func (x *GetHolderRequest) GetDatabase() string {
 type GetHolderResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The database's identity; absent if no database has joined with the name, or if it is retired.
-	Identity      *Lineage `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
+	Identity *Lineage `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
+	// The highest incarnation with which it has joined since the coordinator's start. A dump may have a lower one.
+	Incarnation   uint64 `protobuf:"varint,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -114,6 +116,13 @@ func (x *GetHolderResponse) GetIdentity() *Lineage {
 		return x.Identity
 	}
 	return nil
+}
+
+func (x *GetHolderResponse) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
 }
 
 // What one database remembers.
@@ -305,9 +314,10 @@ const file_covenant_v1_admission_proto_rawDesc = "" +
 	"\n" +
 	"\x1bcovenant/v1/admission.proto\x12\vcovenant.v1\x1a\x17covenant/v1/types.proto\x1a\x1fgoogle/protobuf/timestamp.proto\".\n" +
 	"\x10GetHolderRequest\x12\x1a\n" +
-	"\bdatabase\x18\x01 \x01(\tR\bdatabase\"E\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\"g\n" +
 	"\x11GetHolderResponse\x120\n" +
-	"\bidentity\x18\x01 \x01(\v2\x14.covenant.v1.LineageR\bidentity\"_\n" +
+	"\bidentity\x18\x01 \x01(\v2\x14.covenant.v1.LineageR\bidentity\x12 \n" +
+	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"_\n" +
 	"\x16ReportOtherLogsRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12)\n" +
 	"\x04logs\x18\x02 \x03(\v2\x15.covenant.v1.OtherLogR\x04logs\"\x19\n" +

@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn an_unescaped_at_sign_is_refused_in_a_password_and_nowhere_else() {
-        for password in ["p@ss", "p@s/s", "p@s:s", "p@s?s", "p@"] {
+        for password in ["p@ss", "p@s/s", "p@s:s", "p@s?s", "p@s?s=s", "p@"] {
             let parsed = Hosts::parse(&format!("postgresql://u:{password}@h/d"));
             assert!(matches!(parsed, Err(Error::UnescapedPassword)), "{password}");
         }

@@ -50,7 +50,13 @@ pub(crate) struct Parameters(BTreeMap<String, String>);
 impl Parameters {
     /// Also returns the other settings, for the driver.
     pub(crate) fn take_from(address: &str) -> Result<(Self, Config), Error> {
-        Self::read(address, |name| std::env::var(name).ok())
+        // The name of an unknown parameter may be the rest of a password.
+        Self::read(address, |name| std::env::var(name).ok()).map_err(|error| match error {
+            Error::Address(_) if address.contains("://") && address.matches('@').count() > 1 => {
+                Error::UnescapedPassword
+            }
+            other => other,
+        })
     }
 
     fn read(address: &str, variable: impl Fn(&str) -> Option<String>) -> Result<(Self, Config), Error> {
@@ -66,6 +72,7 @@ impl Parameters {
             );
         }
         all.extend(address::settings(address)?.into_iter().map(current_name));
+        check_protection(&all)?;
         all.retain(|_, value| !value.is_empty());
         let (mut own, mut others) = (BTreeMap::new(), Vec::new());
         for (name, value) in &all {
@@ -131,6 +138,29 @@ fn check(name: &str, value: &str, allowed: &str) -> Result<(), Error> {
             name,
             &format!("can only be {}", allowed.replace(' ', " or ")),
         )),
+    }
+}
+
+/// Refuses what libpq refuses, where the driver would connect in clear text.
+fn check_protection(all: &BTreeMap<String, String>) -> Result<(), Error> {
+    let value = |name: &str| all.get(name).map(String::as_str);
+    if let Some(name) = ["sslmode", "channel_binding"]
+        .into_iter()
+        .find(|name| value(name) == Some(""))
+    {
+        return Err(unsupported(name, "is empty"));
+    }
+    let default = if value("sslrootcert") == Some("system") {
+        "verify-full"
+    } else {
+        "prefer"
+    };
+    match (value("sslnegotiation"), value("sslmode").unwrap_or(default)) {
+        (Some("direct"), "disable" | "allow" | "prefer") => Err(unsupported(
+            "sslnegotiation",
+            "can be direct only with sslmode=require or a stricter one",
+        )),
+        _ => Ok(()),
     }
 }
 
@@ -216,6 +246,9 @@ mod tests {
             postgres://u@a,b,c/d?port=1,2 | | one for each host
             postgres://u@a/d?host=b, | | in each entry
             postgres://u@a,b/d?hostaddr=127.0.0.1 | | one entry for each host
+            postgres://u@a/d?sslmode= | PGSSLMODE=require | is empty
+            postgres://u@a/d?channel_binding= | PGCHANNELBINDING=require | is empty
+            postgres://u@a/d | PGSSLNEGOTIATION=direct | sslmode=require
             postgres://u:1/w@a | | %2F
             postgres://u@a/d?x%3D1%20host=b | | cannot be used";
         for case in cases.lines().skip(1) {

@@ -22,6 +22,9 @@ pub const MAX_OTHER_LOGS: usize = 16;
 /// The most branches that are remembered for one database and one log.
 pub const MAX_OTHER_BRANCHES: usize = 20_000;
 
+/// The most databases that are compared.
+const MAX_DATABASES: usize = 256;
+
 /// The most transactions that are listed for one database. Its span of time covers the others.
 const MAX_NAMED: usize = 1_000;
 
@@ -96,7 +99,10 @@ pub fn log_began(machine: &Coordinator, now: UnixMillis) -> UnixMillis {
 
 /// The reports of all databases since the coordinator's start.
 #[derive(Clone, Debug, Default)]
-pub struct OtherLogs(BTreeMap<Lineage, Log>);
+pub struct OtherLogs {
+    logs: BTreeMap<Lineage, Log>,
+    reporters: BTreeSet<Name>,
+}
 
 #[derive(Clone, Debug, Default)]
 struct Log {
@@ -137,24 +143,28 @@ fn withdrawn(record: &LossRecord) -> LossRecord {
 impl OtherLogs {
     /// Takes the report of one database. It forgets the logs that the report leaves out.
     pub fn note(&mut self, database: &Name, reported: Vec<(Lineage, Remains)>) {
+        if self.reporters.len() >= MAX_DATABASES && !self.reporters.contains(database) {
+            return;
+        }
+        self.reporters.insert(database.clone());
         let take = |(lineage, log): (&Lineage, &mut Log)| Some((*lineage, log.databases.remove(database)?));
-        let mut before = BTreeMap::from_iter(self.0.iter_mut().filter_map(take));
+        let mut before = BTreeMap::from_iter(self.logs.iter_mut().filter_map(take));
         for (lineage, mut remains) in reported {
-            let log = self.0.entry(lineage).or_default();
+            let log = self.logs.entry(lineage).or_default();
             if let Some(earlier) = before.remove(&lineage) {
                 log.has_advanced |= earlier.stored < remains.stored;
                 remains.keep(earlier);
             }
             log.databases.insert(database.clone(), remains);
         }
-        self.0.retain(|_, log| !log.databases.is_empty());
+        self.logs.retain(|_, log| !log.databases.is_empty());
     }
 
     /// Returns the records to write, in order.
     #[must_use]
     pub fn plan(&self, losses: &Losses, own: &OwnLog<'_>) -> Vec<LossRecord> {
         // A log without times was lost before the upgrade, and an operator has dealt with it.
-        let used = self.0.iter().filter(|(_, log)| {
+        let used = self.logs.iter().filter(|(_, log)| {
             let mut all = log.databases.values();
             all.clone().any(|one| one.has_commits) && all.any(|one| one.stored.is_some())
         });
@@ -182,10 +192,18 @@ impl OtherLogs {
                 ..Loss::default()
             }));
         }
-        // The databases of a log that may still be written were read at different moments.
-        let dead = dead.filter(|(_, log)| log.reach() <= own.began);
-        for (lineage, log) in former.into_iter().chain(dead) {
+        if let Some((lineage, log)) = former {
             for name in log.databases.keys() {
+                changes.extend(compare(losses, own, (*lineage, log), name));
+            }
+        }
+        // The databases of a log that may still be written were read at different moments.
+        if let Some((lineage, log)) = dead.filter(|(_, log)| log.reach() <= own.began) {
+            // A database without marks of that log is empty or older than the log, unless it was added after the recovery.
+            let is_settled = losses.with_id(id(REPLACED, *lineage)).any(|one| one.settled);
+            for name in
+                (self.reporters.iter()).filter(|name| !is_settled || log.databases.contains_key(*name))
+            {
                 changes.extend(compare(losses, own, (*lineage, log), name));
             }
         }
@@ -213,7 +231,8 @@ fn compare(
     (lineage, log): (Lineage, &Log),
     name: &Name,
 ) -> Vec<LossRecord> {
-    let (this, mut changes) = (&log.databases[name], Vec::new());
+    let (nothing, mut changes) = (Remains::default(), Vec::new());
+    let this = log.databases.get(name).unwrap_or(&nothing);
     let mut record = LossRecord {
         settled: true,
         ..LossRecord::default()
@@ -281,7 +300,19 @@ fn later_mark(own: &OwnLog<'_>, log: Lineage, this: &Remains, other: &Remains) -
     };
     // A copy has every branch that was prepared before its time.
     let is_later = this.low_water < other.low_water && Some(this.reach()) < other.stored;
-    other.stored.filter(|_| is_later && !(own.has_attempt)(log, last))
+    // These began after this copy stored its mark, so each is an attempt above that mark.
+    let above = this
+        .proven
+        .iter()
+        .filter(|one| this.stored.is_some_and(|stored| one.created >= stored));
+    let above = BTreeSet::from_iter(above.map(|one| &one.transaction_id)).len() as u64;
+    let has_all = Floor {
+        seq: this.low_water.seq.saturating_add(above),
+        ..this.low_water
+    } >= other.low_water;
+    other
+        .stored
+        .filter(|_| is_later && !has_all && !(own.has_attempt)(log, last))
 }
 
 /// The commits that `other` has proofs of, and `this` may lack.

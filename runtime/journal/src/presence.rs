@@ -11,8 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::directory::{CONF, END, FORMAT_FILE};
-use crate::end_mark::EndMark;
-use crate::files::LOG_FILE;
+use crate::files::{BLOBS, LOG_FILE};
 
 /// How long a result is cached, because each check costs system calls.
 const LOOK_PERIOD: Duration = Duration::from_millis(200);
@@ -21,8 +20,8 @@ const LOOK_PERIOD: Duration = Duration::from_millis(200);
 #[must_use]
 pub fn gone_text(directory: &Path) -> String {
     format!(
-        "the data directory {} was removed or replaced, so new work is refused. Do not stop this process, because it \
-         has the only copy of the log. Save that with `covenant backup`, and then restore the backup",
+        "the data directory {} was removed or replaced, so new work is refused. Do not stop this process, which may \
+         have the only copy of the log. Move the directory back, or save the log with `covenant backup` and restore it",
         directory.display()
     )
 }
@@ -45,11 +44,11 @@ impl Presence {
         })
     }
 
-    /// A directory that is moved back is no longer gone. Changes are logged.
-    pub(crate) fn is_gone(&self, end: &EndMark) -> bool {
+    /// `differs` compares the content of the files. A directory that is moved back is no longer gone. Changes are logged.
+    pub(crate) fn is_gone(&self, differs: impl Fn() -> bool) -> bool {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if last.0.elapsed() >= LOOK_PERIOD {
-            let is_gone = self.lacks_a_file() || end.was_overwritten();
+            let is_gone = self.lacks_a_file() || differs();
             match (last.1, is_gone) {
                 (false, true) => {
                     tracing::error!(code = "DATA_DIRECTORY_LOST", "{}", gone_text(&self.directory))
@@ -62,12 +61,18 @@ impl Presence {
         last.1
     }
 
+    /// Lets a write or a check by path fail without consequence if the directory is gone. The failure would end the
+    /// process, and the log with it.
+    pub(crate) fn excuse<E>(&self, result: Result<(), E>) -> Result<(), E> {
+        result.or_else(|error| if self.lacks_a_file() { Ok(()) } else { Err(error) })
+    }
+
     /// Any other error than a missing path says nothing about the files.
-    fn lacks_a_file(&self) -> bool {
+    pub(crate) fn lacks_a_file(&self) -> bool {
         let lacks = |name: &str| match self.directory.join(name).metadata() {
             Ok(found) => name == LOG_FILE && (found.dev(), found.ino()) != self.file,
             Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
         };
-        [LOG_FILE, FORMAT_FILE, CONF, END].into_iter().any(lacks)
+        [LOG_FILE, FORMAT_FILE, CONF, END, BLOBS].into_iter().any(lacks)
     }
 }

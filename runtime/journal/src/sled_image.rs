@@ -314,18 +314,26 @@ impl Image for SledImage {
 
     fn raise_format(&self, format: u32) -> Result<(), ImageError> {
         if self.format() < format {
-            directory::raise_format(&self.path, format)
-                .map_err(|error| ImageError::caused("raising the format", error))?;
+            // A directory in its place is not this store's.
+            let raised = (!self.presence.lacks_a_file()).then(|| directory::raise_format(&self.path, format));
+            let raised = self.presence.excuse(raised.unwrap_or(Ok(())));
+            raised.map_err(|error| ImageError::caused("raising the format", error))?;
             self.format.store(format, Ordering::Release);
         }
         Ok(())
     }
 
     fn is_gone(&self) -> bool {
-        self.presence.is_gone(&self.end)
+        // A directory that comes back may have missed a change of the format.
+        let is_stale = || {
+            let format = self.format();
+            directory::format_number(&self.path).is_ok_and(|stored| stored < format)
+        };
+        self.presence.is_gone(|| self.end.was_overwritten() || is_stale())
     }
 
     fn verify(&self) -> Result<(), ImageError> {
-        directory::require_no_blobs(&self.path).map_err(|error| ImageError::caused("verifying", error))
+        let verified = self.presence.excuse(directory::require_no_blobs(&self.path));
+        verified.map_err(|error| ImageError::caused("verifying", error))
     }
 }

@@ -100,6 +100,37 @@ async fn a22_the_mark_waits_while_a_dump_has_replaced_it_and_not_yet_the_proofs(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_whole_dump_from_before_the_agents_last_starts_ends_green_by_itself() -> Result<()> {
+    let mut databases = begin(SEPARATE).await?;
+    let (dump, copy) = (
+        Dump::of(&databases.orders).await?,
+        SchemaCopy::of(&databases.stock, "copy").await?,
+    );
+    for _ in 0..2 {
+        databases.agents.take().context("no agents")?.kill()?;
+        eventually(async || {
+            databases
+                .covenant("status -o json")
+                .await?
+                .json()?
+                .has("joined=0")
+        })
+        .await?;
+        databases.agents = Some(databases.agent_command(&databases.both()).spawn()?);
+        databases.wait_joined().await?;
+    }
+    tokio::try_join!(
+        dump.load(&databases.orders),
+        copy.load(&databases.stock, &copy.tables)
+    )?;
+    let agents = databases.agents.as_ref().context("no agents")?;
+    let joins = || agents.stderr().join("\n").matches("the agent has joined").count();
+    eventually(async || (joins() >= 4).then_some(()).with_context(|| agents.tail())).await?;
+    place(&databases, 2).await?;
+    databases.shows(0, "status", "needs=[]").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_schema_under_another_name_is_reported_only_if_it_lacks_a_commit() -> Result<()> {
     let watched = |launch: Launch| launch.watched().unwrap();
     let setup = Setup {

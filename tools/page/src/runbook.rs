@@ -22,8 +22,8 @@ fn sections() -> impl Iterator<Item = (&'static str, &'static str)> {
 /// The anchor in a link to one of the embedded sections.
 fn embedded(link: &str) -> Option<&str> {
     let (file, anchor) = link.split_at(link.find('#')?);
-    (file.is_empty() || file.ends_with("/runbook.md") || file.ends_with("reference/ledger.md"))
-        .then_some(anchor)
+    let is_it = |page: &str| page.ends_with(file.trim_start_matches("../"));
+    (is_it(codes::RUNBOOK) || is_it("docs/reference/ledger.md")).then_some(anchor)
 }
 
 /// The URL of the section that has this name in its heading, or else of the code's entry in the catalogue.

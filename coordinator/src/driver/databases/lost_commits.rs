@@ -57,8 +57,12 @@ impl Driver {
     pub(crate) fn claim_keys(&mut self, execute: &Execute) -> Result<(), Status> {
         let claimed = (self.databases.claims).claim(&self.machine, &self.feed.losses, execute);
         claimed.map_err(|LostKey { database, earlier }| {
+            let lost = match earlier.contains('-') {
+                true => format!("may have lost keys that cannot be named ({earlier}), so even a new key is refused"),
+                false => format!("has lost its part of {earlier}, which may have used this key"),
+            };
             let why = format!(
-                "the database {database} has lost its part of {earlier}, which may have used this key, and this call \
+                "the database {database} {lost}, and this call \
                  ran nothing. The key can be used again when an operator has settled that with `covenant reconcile`"
             );
             refusal::new(Code::FailedPrecondition, KEY_LOST, why)

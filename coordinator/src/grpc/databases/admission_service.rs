@@ -22,9 +22,16 @@ pub(crate) struct AdmissionApi(pub(crate) Handle);
 impl AdmissionService for AdmissionApi {
     async fn get_holder(&self, request: Request<GetHolderRequest>) -> Rpc<GetHolderResponse> {
         let name = agent(&Peer::of(&request), &request.get_ref().database)?;
-        let identity = self.0.call(move |driver| Ok(driver.identity(&name))).await?;
-        let identity = identity.map(ids::lineage);
-        Ok(Response::new(GetHolderResponse { identity }))
+        let describe = move |driver: &mut Driver| {
+            Ok(GetHolderResponse {
+                identity: driver.identity(&name).map(ids::lineage),
+                incarnation: driver
+                    .machine
+                    .highest_start(&name)
+                    .map_or(0, |start| start.counter),
+            })
+        };
+        self.0.call(describe).await.map(Response::new)
     }
 
     async fn report_other_logs(

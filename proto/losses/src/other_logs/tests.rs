@@ -1,3 +1,5 @@
+//! Compares databases after every short history, and across restarts, settlements and other coordinators.
+
 use std::ops::Bound;
 
 use super::*;
@@ -135,9 +137,7 @@ fn a23_every_commit_that_a_copy_lacks_is_named_or_in_its_span_and_equal_database
                 assert!(desk.losses.of_key(&name(0), "any").is_some());
                 lost += 1;
             }
-            // Only between the two sweeps after the last commit does it look as if one database were behind.
-            let has_swept = |at| remains(at, &steps).proven.is_empty();
-            if copy == steps.len() && has_swept(0) == has_swept(1) {
+            if copy == steps.len() {
                 assert_eq!(desk.listed(), "", "{steps:?}");
                 assert_eq!(desk.losses.of_key(&name(0), "any"), None);
             }
@@ -221,4 +221,18 @@ fn a23_an_unknown_log_is_listed_unless_it_is_in_use_or_from_before_the_upgrade()
     upgraded.report(1, stored(None));
     unused.report(1, remains(1, &[]));
     assert_eq!(upgraded.listed() + &unused.listed(), "");
+}
+
+#[test]
+fn a23_a_database_without_marks_of_the_lost_log_is_doubted_unless_it_comes_after_the_recovery() {
+    for (is_settled, expected) in [(false, ":log-0 orders:older"), (true, "")] {
+        let mut desk = Desk::default();
+        desk.report(1, remains(1, &SWEPT));
+        if is_settled {
+            desk.settle();
+        }
+        desk.logs.note(&name(0), Vec::new());
+        desk.report(1, remains(1, &SWEPT));
+        assert_eq!(desk.listed(), expected);
+    }
 }

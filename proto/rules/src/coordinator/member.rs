@@ -30,6 +30,10 @@ impl Starts {
         highest.is_some_and(|highest| said != *highest && said.counter <= highest.counter)
     }
 
+    pub(super) fn of(&self, lineage: Lineage) -> Option<Incarnation> {
+        self.0.get(&lineage).copied()
+    }
+
     /// Notes a start that joined. At the bound, drops a lineage other than this one and the holder.
     pub(super) fn remember(&mut self, lineage: Lineage, incarnation: Incarnation, holder: Lineage) {
         self.0.insert(lineage, incarnation);

@@ -59,6 +59,13 @@ impl Coordinator {
         range.map(|(name, known)| self.participant_view(name, known))
     }
 
+    /// The highest start with which the holder of this name has joined since the coordinator started.
+    #[must_use]
+    pub fn highest_start(&self, name: &Name) -> Option<Incarnation> {
+        let known = self.participants.get(name)?;
+        known.starts.of(known.lineage)
+    }
+
     /// The names whose holder has no session, sorted.
     pub fn away(&self) -> impl Iterator<Item = &Name> {
         let is_disconnected =

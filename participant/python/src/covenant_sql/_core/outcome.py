@@ -35,6 +35,6 @@ def half_done(aborted: Aborted) -> Heuristic | None:
         why = "a branch was finished manually before the vote, and may have committed"
         return marked(Heuristic(aborted.code, f"{why}; {aborted.message}"), "HEURISTIC", "partial")
     if aborted.code == "KEY_LOST":
-        why = "an earlier run with this key is half done, so do not repeat the work"
+        why = "an earlier run with this key may be half done, so do not repeat it yet"
         return Heuristic(aborted.code, f"{why}; {aborted.message}")
     return None

@@ -9,6 +9,6 @@ final class KeyLostException extends HeuristicMixedException {
   private static final long serialVersionUID = 1;
 
   KeyLostException(String said) {
-    super("an earlier run with this key is half done, so do not repeat the work; " + said);
+    super("an earlier run with this key may be half done, so do not repeat it yet; " + said);
   }
 }
