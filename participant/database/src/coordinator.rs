@@ -214,12 +214,16 @@ impl Coordinator {
         Ok(self.call_if_known(call).await?.unwrap_or_default())
     }
 
-    pub(crate) async fn report_other_logs(&self, logs: Vec<v1::OtherLog>) -> Result<(), Error> {
+    pub(crate) async fn report_other_logs(&self, logs: Vec<v1::OtherLog>, first: bool) -> Result<(), Error> {
         let (mut service, database) = (
             AdmissionServiceClient::new(self.channel.clone()),
             self.name.to_string(),
         );
-        let call = service.report_other_logs(self.request(v1::ReportOtherLogsRequest { database, logs }));
+        let call = service.report_other_logs(self.request(v1::ReportOtherLogsRequest {
+            database,
+            logs,
+            first,
+        }));
         self.call_if_known(call).await.map(drop)
     }
 

@@ -86,6 +86,7 @@ pub(crate) async fn join(
         is_old_copy,
         compared,
         proven,
+        other_logs,
     } = greeting(
         &mut connection,
         coordinator,
@@ -94,7 +95,6 @@ pub(crate) async fn join(
         memory,
     )
     .await?;
-    let other_logs = other_logs::report(&mut connection, coordinator, tables, log.now).await?;
     let (outbound, frames) = mpsc::channel(MAX_UNSENT_FRAMES);
     let greeting = JoinRequest {
         hello: Some(frame::hello(&hello)),
@@ -149,6 +149,7 @@ struct Greeting {
     /// The agent's row before the inventory.
     compared: Option<Start>,
     proven: Vec<BranchId>,
+    other_logs: Vec<OtherLog>,
 }
 
 async fn greeting(
@@ -193,14 +194,14 @@ async fn greeting(
             found
         }
     };
+    // A dump may be loading, and would fail on a row of the agent's.
+    if last.is_none() && (found == Found::OldCopy || !is_new && !Tables::has_any_row(connection).await?) {
+        return Err(Error::tables_missing());
+    }
+    // This comes before the first row for this log, because only a database without one can show that the log is a new one.
+    let other_logs = other_logs::report(connection, coordinator, tables, (log.now, last.is_none())).await?;
     let start = match own {
         Some(start) => start,
-        // A dump may be loading, and would fail on a row of the agent's.
-        None if last.is_none()
-            && (found == Found::OldCopy || !is_new && !Tables::has_any_row(connection).await?) =>
-        {
-            return Err(Error::tables_missing());
-        }
         None => tables.raise_incarnation(connection, last, highest).await?,
     };
     memory.own = Some(start.incarnation);
@@ -227,5 +228,6 @@ async fn greeting(
         is_old_copy: found == Found::OldCopy,
         compared: last,
         proven,
+        other_logs,
     })
 }

@@ -44,12 +44,15 @@ pub(crate) async fn report(
     connection: &mut Connection,
     coordinator: &Coordinator,
     tables: Tables,
-    now: UnixMillis,
+    (now, is_first): (UnixMillis, bool),
 ) -> Result<Vec<OtherLog>, Error> {
     let marks = marks(connection, tables).await?;
     if marks.is_empty() {
         // The database may be an empty one, or a copy from before a log that is lost.
-        return coordinator.report_other_logs(Vec::new()).await.map(|()| marks);
+        return coordinator
+            .report_other_logs(Vec::new(), is_first)
+            .await
+            .map(|()| marks);
     }
     // The proofs are read last, because another session may be committing a branch now.
     let prepared = connection
@@ -79,7 +82,7 @@ pub(crate) async fn report(
         };
         list.push(XaId { branch, tag }.to_string());
     }
-    coordinator.report_other_logs(logs).await?;
+    coordinator.report_other_logs(logs, is_first).await?;
     Ok(marks)
 }
 
@@ -94,7 +97,7 @@ pub(crate) async fn report_changes(
         let marks = marks(connection, tables).await?;
         if marks != reported {
             // The next thorough sweep tries again.
-            drop(coordinator.report_other_logs(marks).await);
+            drop(coordinator.report_other_logs(marks, false).await);
         }
     }
     Ok(())

@@ -131,7 +131,9 @@ type ReportOtherLogsRequest struct {
 	// The agent's name.
 	Database string `protobuf:"bytes,1,opt,name=database,proto3" json:"database,omitempty"`
 	// At most 16, the most recent first.
-	Logs          []*OtherLog `protobuf:"bytes,2,rep,name=logs,proto3" json:"logs,omitempty"`
+	Logs []*OtherLog `protobuf:"bytes,2,rep,name=logs,proto3" json:"logs,omitempty"`
+	// Whether it has no marks of the coordinator's own log yet.
+	First         bool `protobuf:"varint,3,opt,name=first,proto3" json:"first,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -178,6 +180,13 @@ func (x *ReportOtherLogsRequest) GetLogs() []*OtherLog {
 		return x.Logs
 	}
 	return nil
+}
+
+func (x *ReportOtherLogsRequest) GetFirst() bool {
+	if x != nil {
+		return x.First
+	}
+	return false
 }
 
 // Says only that the coordinator has taken note.
@@ -317,10 +326,11 @@ const file_covenant_v1_admission_proto_rawDesc = "" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\"g\n" +
 	"\x11GetHolderResponse\x120\n" +
 	"\bidentity\x18\x01 \x01(\v2\x14.covenant.v1.LineageR\bidentity\x12 \n" +
-	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"_\n" +
+	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"u\n" +
 	"\x16ReportOtherLogsRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12)\n" +
-	"\x04logs\x18\x02 \x03(\v2\x15.covenant.v1.OtherLogR\x04logs\"\x19\n" +
+	"\x04logs\x18\x02 \x03(\v2\x15.covenant.v1.OtherLogR\x04logs\x12\x14\n" +
+	"\x05first\x18\x03 \x01(\bR\x05first\"\x19\n" +
 	"\x17ReportOtherLogsResponse\"\xec\x01\n" +
 	"\bOtherLog\x12&\n" +
 	"\x03log\x18\x01 \x01(\v2\x14.covenant.v1.LineageR\x03log\x12/\n" +

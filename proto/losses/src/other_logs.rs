@@ -109,6 +109,8 @@ struct Log {
     databases: BTreeMap<Name, Remains>,
     /// Whether a database has stored new marks between two reports.
     has_advanced: bool,
+    /// Whether a database had it before it met this log. One that came later cannot be what this log has replaced.
+    came_first: bool,
 }
 
 impl Log {
@@ -142,7 +144,8 @@ fn withdrawn(record: &LossRecord) -> LossRecord {
 
 impl OtherLogs {
     /// Takes the report of one database. It forgets the logs that the report leaves out.
-    pub fn note(&mut self, database: &Name, reported: Vec<(Lineage, Remains)>) {
+    /// `is_first` says that the database has no marks of the coordinator's own log yet.
+    pub fn note(&mut self, database: &Name, reported: Vec<(Lineage, Remains)>, is_first: bool) {
         if self.reporters.len() >= MAX_DATABASES && !self.reporters.contains(database) {
             return;
         }
@@ -151,6 +154,7 @@ impl OtherLogs {
         let mut before = BTreeMap::from_iter(self.logs.iter_mut().filter_map(take));
         for (lineage, mut remains) in reported {
             let log = self.logs.entry(lineage).or_default();
+            log.came_first |= is_first;
             if let Some(earlier) = before.remove(&lineage) {
                 log.has_advanced |= earlier.stored < remains.stored;
                 remains.keep(earlier);
@@ -180,11 +184,13 @@ impl OtherLogs {
         }
         // Each log's successor has compared the databases, so only the last one counts.
         let former = former.into_iter().max_by_key(|(_, log)| log.reach());
-        let dead = dead.into_iter().max_by_key(|(_, log)| log.reach());
+        let is_listed = |lineage: Lineage| losses.with_id(id(REPLACED, lineage)).next().is_some();
+        let dead = dead
+            .into_iter()
+            .filter(|(lineage, log)| log.came_first || is_listed(**lineage));
+        let dead = dead.max_by_key(|(_, log)| log.reach());
         let dead = dead.filter(|(_, log)| former.is_none_or(|(_, former)| former.reach() < log.reach()));
-        if let Some((lineage, log)) =
-            dead.filter(|(lineage, _)| losses.with_id(id(REPLACED, **lineage)).next().is_none())
-        {
+        if let Some((lineage, log)) = dead.filter(|(lineage, _)| !is_listed(**lineage)) {
             changes.push(open(Loss {
                 id: id(REPLACED, *lineage),
                 until: Some(timestamp(log.reach())),

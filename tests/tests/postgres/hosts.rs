@@ -111,7 +111,9 @@ async fn a_host_that_accepts_and_says_nothing_is_skipped_or_ends_the_start_in_ti
 async fn after_a_fail_over_the_prepared_branch_commits_on_the_new_primary() -> Result<()> {
     let (mut shop, mut standby) = (Shop::alone(SETTINGS).await?, Postgres::new(SETTINGS)?);
     let (name, standby) = (shop.name.clone(), &mut standby.server);
-    let both = format!("{}&host={}", shop.url, standby.host().display());
+    let both = shop
+        .url
+        .replace("&port=", &format!(",{}&port=", standby.host().display()));
     let participant = shop.start_at(&both).await?;
     prepares(&participant, 1..=1, SALE).await?;
 
@@ -205,7 +207,9 @@ async fn a_server_that_freezes_after_the_login_ends_the_start() -> Result<()> {
     };
     // The error of a second host, where no server runs, must not hide the silence of the first.
     let empty = scratch()?;
-    let both = format!("{}&host={}", shop.url, empty.path().display());
+    let both = shop
+        .url
+        .replace("&port=", &format!(",{}&port=", empty.path().display()));
     let (started, froze) = tokio::join!(tokio::time::timeout(WAIT_LIMIT, shop.start_at(&both)), freezing);
     frozen.iter().try_for_each(|id| signal(*id, Signal::CONT))?;
     ensure!(matches!(started?, Err(Error::Silent)));

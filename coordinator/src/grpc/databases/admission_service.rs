@@ -39,7 +39,7 @@ impl AdmissionService for AdmissionApi {
         request: Request<ReportOtherLogsRequest>,
     ) -> Rpc<ReportOtherLogsResponse> {
         let name = agent(&Peer::of(&request), &request.get_ref().database)?;
-        let logs = request.into_inner().logs;
+        let ReportOtherLogsRequest { logs, first, .. } = request.into_inner();
         let branches: usize = logs.iter().map(|one| one.proven.len() + one.prepared.len()).sum();
         if logs.len() > MAX_OTHER_LOGS || branches > MAX_OTHER_BRANCHES {
             let why = format!("give at most {MAX_OTHER_LOGS} logs and {MAX_OTHER_BRANCHES} XA ids");
@@ -47,7 +47,7 @@ impl AdmissionService for AdmissionApi {
         }
         let reported = logs.into_iter().map(remains).collect::<Result<_, _>>()?;
         let write = move |driver: &mut Driver| {
-            driver.databases.other_logs.note(&name, reported);
+            driver.databases.other_logs.note(&name, reported, first);
             compare(driver);
             Ok(driver.storage.journal.wait_durable(driver.feed.changed_at))
         };

@@ -56,6 +56,8 @@ struct Desk {
     logs: OtherLogs,
     losses: Losses,
     former: Vec<Lineage>,
+    /// Whether the databases have marks of the coordinator's own log.
+    has_met: bool,
     /// The backup has the attempts below this one, and the transactions that began before this time.
     backup: (u64, UnixMillis),
 }
@@ -69,7 +71,7 @@ impl Desk {
     }
 
     fn report(&mut self, at: usize, remains: Remains) {
-        self.logs.note(&name(at), vec![(LOG, remains)]);
+        self.logs.note(&name(at), vec![(LOG, remains)], !self.has_met);
         let own = OwnLog {
             began: BEGAN,
             former: &self.former,
@@ -220,7 +222,12 @@ fn a23_an_unknown_log_is_listed_unless_it_is_in_use_or_from_before_the_upgrade()
     let (mut upgraded, mut unused) = (Desk::default(), Desk::default());
     upgraded.report(1, stored(None));
     unused.report(1, remains(1, &[]));
-    assert_eq!(upgraded.listed() + &unused.listed(), "");
+    let mut older = Desk {
+        has_met: true,
+        ..Desk::default()
+    };
+    older.report(1, stored(Some(60)));
+    assert_eq!(upgraded.listed() + &unused.listed() + &older.listed(), "");
 }
 
 #[test]
@@ -231,7 +238,7 @@ fn a23_a_database_without_marks_of_the_lost_log_is_doubted_unless_it_comes_after
         if is_settled {
             desk.settle();
         }
-        desk.logs.note(&name(0), Vec::new());
+        desk.logs.note(&name(0), Vec::new(), true);
         desk.report(1, remains(1, &SWEPT));
         assert_eq!(desk.listed(), expected);
     }

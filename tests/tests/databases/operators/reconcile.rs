@@ -47,6 +47,8 @@ async fn sql_is_no_difference_but_a_database_that_cannot_be_checked_is() -> Resu
     mixed.operations.push(alice_pays(100));
     mixed.execute().await?.is("COMMITTED")?;
     databases.json(0, &with_ledgers).await?.has(well)?;
+    // A proof that outlasts its agent's session would make the restored coordinator doubt the other database (A23).
+    eventually(async || crate::agent::has_no_proofs(&databases.stock).await).await?;
 
     databases.stock.kill().await?;
     finds(&databases, "kind=DATABASE_UNAVAILABLE participant=stock").await?;
