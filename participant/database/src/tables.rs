@@ -177,7 +177,7 @@ impl Tables {
         if let Connection::Postgres(_) = connection {
             // A restore may hold the other tables and wait for this one. The server would end the deadlock after a
             // second, perhaps by cancelling the restore.
-            lock += "; SET LOCAL lock_timeout = 500";
+            lock += "; SELECT set_config('lock_timeout', '500', true)";
         }
         connection.rows(&lock).await.map(drop)
     }
