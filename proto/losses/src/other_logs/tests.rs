@@ -243,3 +243,12 @@ fn a23_a_database_without_marks_of_the_lost_log_is_doubted_unless_it_comes_after
         assert_eq!(desk.listed(), expected);
     }
 }
+
+#[test]
+fn a23_a_commit_that_began_before_both_sweeps_is_named_if_the_marks_are_equal() {
+    let (mut desk, mut other) = (Desk::restored(), remains(1, &SWEPT));
+    other.proven.insert(branch(45));
+    desk.report(0, remains(0, &SWEPT));
+    desk.report(1, other);
+    assert_eq!(desk.listed(), "orders:00000 orders:older");
+}
