@@ -36,6 +36,7 @@ use covenant_proto::v1::loss_service_server::LossServiceServer;
 use covenant_proto::v1::operator_service_server::OperatorServiceServer;
 use covenant_proto::v1::participant_service_server::ParticipantServiceServer;
 use covenant_proto::v1::saga_service_server::SagaServiceServer;
+use covenant_proto::v1::step_key_service_server::StepKeyServiceServer;
 use covenant_proto::v1::transaction_service_server::TransactionServiceServer;
 use futures_util::{FutureExt, TryStreamExt};
 use tokio::net::TcpListener;
@@ -141,6 +142,7 @@ pub(crate) async fn serve(
         .add_service(FailureServiceServer::new(DatabaseApi(handle.clone())))
         .add_service(SagaServiceServer::new(sagas.clone()))
         .add_service(history)
+        .add_service(StepKeyServiceServer::new(sagas.clone()))
         .add_service(DefinitionServiceServer::new(sagas.clone()))
         .add_service(ActionServiceServer::new(sagas).max_decoding_message_size(MAX_FRAME_BYTES))
         .add_service(event_service::service(handle))
@@ -245,6 +247,7 @@ async fn set_health(reporter: &HealthReporter, phase: Phase) {
         "covenant.v1.EventService",
         "covenant.v1.SagaService",
         "covenant.v1.DefinitionService",
+        "covenant.v1.StepKeyService",
         "covenant.v1.ActionService",
         "covenant.v1.HistoryService",
         "covenant.v1.DatabaseService",

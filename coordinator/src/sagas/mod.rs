@@ -110,13 +110,18 @@ impl Sagas {
     }
 
     /// Starts the machine, unless it runs already.
-    pub(crate) fn recover(&mut self, is_suspect: bool) -> Option<Vec<Effect>> {
+    pub(crate) fn recover(
+        &mut self,
+        is_suspect: bool,
+        services: &http_steps::HttpServices,
+    ) -> Option<Vec<Effect>> {
         let (mut replay, now) = (self.replay.take()?, unix_millis());
         if is_suspect {
             replay.damaged(None, now);
         }
         let effects;
-        (self.machine, effects) = Machine::recover(self.config.limits(), now, replay);
+        (self.machine, effects) =
+            Machine::recover_with(self.config.limits(), services.key_lengths(), now, replay);
         Some(effects)
     }
 

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use covenant_proto::v1::{Action, StepAction, StepBranch, StepState, StepWork};
-use covenant_rules::{Name, Wait};
+use covenant_rules::{MAX_ID_BYTES, Name, Wait};
 
 use crate::results::{Filled, fill, has_templates, value, works};
+use crate::sent_key::{KEY, has_key_placeholder, sent_key};
 use crate::template::{Fill, Value};
-use crate::{Call, MAX_TEXT_BYTES, Saga, Work, http};
+use crate::{Call, Key, KeyLengths, MAX_RESULT_BYTES, MAX_TEXT_BYTES, Saga, Work, http};
 
 /// The way out for a run that lacks a result. A stored result never changes, so a retry would not help.
 const WITHOUT_RESULT: &str =
@@ -26,9 +27,12 @@ impl Saga {
         self.run(at).cancelling && !self.is_http(at)
     }
 
-    /// What a run sends, if it has templates. The error says why it cannot be sent.
-    fn filled(&self, at: usize) -> Option<Result<Filled, String>> {
+    /// What a run sends with this key, if it has templates. The error says why it cannot be sent.
+    fn filled(&self, at: usize, key: &str) -> Option<Result<Filled, String>> {
         let lookup = |name: &str| {
+            if name == KEY && has_key_placeholder(self.steps()) {
+                return Ok(Some(Value::Text(key.into())));
+            }
             let (step, field) = name.split_once('.').unwrap_or((name, ""));
             let result = self.result(step).filter(|result| !result.is_empty());
             let value = result.and_then(|result| match field {
@@ -38,7 +42,8 @@ impl Saga {
             let missing = || match field {
                 "" => format!("it needs ${name}, but {step} has no result that is a text"),
                 _ => format!(
-                    "it needs ${name}, but the result of {step} has no field `{field}` with a text, number or boolean"
+                    "it needs ${name}, but the result of {step} has no field `{field}`; it was missing, null, or did \
+                     not fit into {MAX_RESULT_BYTES} bytes"
                 ),
             };
             value.map(Some).ok_or_else(missing)
@@ -50,7 +55,11 @@ impl Saga {
                 work.action.iter_mut().for_each(|action| action.operation.clear());
                 Ok(Filled::Other(work))
             }
-            Ok(Filled::Http(request)) => Ok(Filled::Http(self.next_request(at, *request, &lookup)?.into())),
+            Ok(Filled::Http(request)) => {
+                let mut request = self.next_request(at, *request, &lookup)?;
+                request.key = key.into();
+                Ok(Filled::Http(request.into()))
+            }
             filled => filled,
         })
     }
@@ -61,14 +70,15 @@ impl Saga {
         let lacks = |at: usize| self.run(at).by_hand && !self.run(at).undo && self.run(at).result.is_empty();
         let name = names.find(|name| self.runs().any(|at| lacks(at) && self.step(at).name == *name));
         let why = name.map(|name| format!("it needs the result of {name}, which has none"));
-        let why = why.or_else(|| self.filled(at)?.err())?;
+        // No key is longer than this once it is percent-encoded, so the request also fits with the one that is sent.
+        let why = why.or_else(|| self.filled(at, &"k".repeat(3 * MAX_ID_BYTES))?.err())?;
         let why = &why[..why.floor_char_boundary(MAX_TEXT_BYTES - WITHOUT_RESULT.len())];
         Some(format!("{why}{WITHOUT_RESULT}"))
     }
 
     /// The service that this key's action was sent to.
     #[must_use]
-    pub fn service(&self, key: &crate::Key) -> Option<&str> {
+    pub fn service(&self, key: &Key) -> Option<&str> {
         Some(&self.action(self.find(key.step, key.undo)?)?.service)
     }
 
@@ -80,13 +90,15 @@ impl Saga {
         }
     }
 
-    pub(crate) fn call(&self, at: usize, only_ask: bool) -> Call {
+    pub(crate) fn call(&self, at: usize, only_ask: bool, lengths: &KeyLengths) -> Call {
+        let key = self.key(at);
+        let sent = sent_key(self.steps(), self.work(at), &key, lengths).unwrap_or_default();
         Call {
-            key: self.key(at),
+            key,
             timeout_ms: self.step(at).timeout_ms,
             trace: self.start.trace.clone(),
             work: match self
-                .filled(at)
+                .filled(at, &sent)
                 .map(|one| one.expect("a run whose results are missing is not sent"))
             {
                 Some(Filled::Http(request)) => Work::Http(Box::new(http::Call {

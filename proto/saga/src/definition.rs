@@ -9,6 +9,7 @@ use prost::Message;
 
 use crate::http::{MAX_FIELDS, Request};
 use crate::results::{is_http, placeholders, request, wanted, works};
+use crate::sent_key::{KEY, has_key_placeholder, is_key};
 
 /// The maximum number of steps in a saga.
 pub const MAX_STEPS: usize = 32;
@@ -33,7 +34,7 @@ pub fn check(definition: &SagaDefinition) -> Result<(), String> {
         for number in stage {
             let (before, step) = (&steps[..number as usize - 1], &steps[number as usize - 1]);
             let checked = fields(step, before).and_then(|()| shape(step, before));
-            let checked = checked.and_then(|()| directions(step, earlier));
+            let checked = checked.and_then(|()| directions(step, earlier, has_key_placeholder(steps)));
             checked.map_err(|why| {
                 format!(
                     "step {number} ({:.64}): {why}",
@@ -146,23 +147,24 @@ fn shape(step: &SagaStep, before: &[SagaStep]) -> Result<(), String> {
     .into())
 }
 
-fn directions(step: &SagaStep, earlier: &[SagaStep]) -> Result<(), String> {
+fn directions(step: &SagaStep, earlier: &[SagaStep], has_key: bool) -> Result<(), String> {
     let gives = |step: &SagaStep, name: &str| step.name == name && has_result(step);
     let is_earlier = |name: &str| earlier.iter().any(|step| gives(step, name));
     work(
         step.forward
             .as_ref()
             .ok_or("it does nothing; give it a transaction or an action")?,
+        has_key,
         is_earlier,
     )?;
     let undo = step
         .undo
         .as_ref()
-        .map(|undo| work(undo, |name| is_earlier(name) || gives(step, name)));
+        .map(|undo| work(undo, has_key, |name| is_earlier(name) || gives(step, name)));
     undo.unwrap_or(Ok(())).map_err(|why| format!("its undo: {why}"))
 }
 
-fn work(work: &StepWork, has_result: impl Fn(&str) -> bool) -> Result<(), String> {
+fn work(work: &StepWork, has_key: bool, has_result: impl Fn(&str) -> bool) -> Result<(), String> {
     if work.action.is_some() != work.branches.is_empty() {
         return Err("give either a transaction or an action".into());
     }
@@ -191,7 +193,15 @@ fn work(work: &StepWork, has_result: impl Fn(&str) -> bool) -> Result<(), String
             return Err("an HTTP step takes no `uses`; write $STEP.FIELD in its path or body".into());
         }
     }
-    let placeholders = placeholders(work)?;
+    let mut placeholders = placeholders(work)?;
+    if has_key && placeholders.iter().any(is_key) {
+        if !is_http(work) {
+            return Err(format!(
+                "${KEY} can be used only in an HTTP request; other steps get their key anyway"
+            ));
+        }
+        placeholders.retain(|name| !is_key(name));
+    }
     let appended = branches
         .map(|one| &one.append_result)
         .filter(|name| !name.is_empty());

@@ -156,6 +156,9 @@ pub struct Request {
     /// Whether the filled path is a URL from a response, which the driver must find to be below the service's URL.
     #[serde(skip)]
     pub is_link: bool,
+    /// In a [`Call`]: the idempotency key as the service gets it.
+    #[serde(skip)]
+    pub key: String,
 }
 
 /// One try of an HTTP step.
@@ -308,7 +311,9 @@ impl Request {
             return Err("a condition has no field; give one".into());
         }
         let is_any = |(_, values): (_, &Vec<String>)| values.iter().any(|value| value == "*");
-        if self.done_if.is_empty() && conditions.clone().next().is_some() && conditions.clone().all(is_any) {
+        let only_polls = self.poll.is_some() && self.refused_if.is_empty();
+        let names_only_any = conditions.clone().next().is_some() && conditions.clone().all(is_any);
+        if self.done_if.is_empty() && names_only_any && !only_polls {
             return Err("a success has none of the fields that are named, so it could not be told from an error page; add `done-if`".into());
         }
         self.keep.iter().try_for_each(|path| check_not_secret(path))?;

@@ -46,8 +46,22 @@ pub(crate) fn is_in_empty_list(document: &[u8], path: &str) -> bool {
     list.is_some_and(|list| serde_json::from_str::<[(); 0]>(list.trim_start_matches('\u{feff}')).is_ok())
 }
 
+/// A value without the white space between its parts, which many services add and which would use up a result's room.
+fn tight(json: &str) -> String {
+    let (mut rest, mut written) = (json, String::new());
+    loop {
+        let (outside, after) = rest.split_at(rest.find('"').unwrap_or(rest.len()));
+        written.extend(outside.split_ascii_whitespace());
+        let Some((IgnoredAny, string, after)) = first(after) else {
+            return written + after;
+        };
+        written += string;
+        rest = after;
+    }
+}
+
 /// An object with those of the fields that exist and fit into `most_bytes`. It is empty if there are none.
-pub(crate) fn keep<T: std::fmt::Display>(
+pub(crate) fn keep<T: AsRef<str>>(
     field: impl Fn(&str) -> Option<T>,
     paths: &[String],
     most_bytes: usize,
@@ -57,6 +71,7 @@ pub(crate) fn keep<T: std::fmt::Display>(
         let Some(value) = field(path) else {
             continue;
         };
+        let value = tight(value.as_ref());
         let entry = format!("{}\"{path}\":{value}", if kept.is_empty() { '{' } else { ',' });
         if kept.len() + entry.len() < most_bytes {
             kept += &entry;

@@ -13,6 +13,7 @@
 //! | `answers`, `admin` | take answers and completions; cancellations and admin commands |
 //! | `recall` | takes what participants remember into a saga whose history is lost |
 //! | [`http`], `response` | define the request of an HTTP step; read its response |
+//! | `sent_key` | gives the key of an HTTP step the form that its service gets |
 //! | `grace`, `questions` | keep a saga safe with services that have no barrier; poll them and look outcomes up |
 //! | [`template`], `results`, `json` | fill placeholders; with the results of earlier steps; find a result's fields |
 //! | `call`, `view`, `waiting` | build what is sent for a step; what people see; why a step waits |
@@ -44,6 +45,7 @@ mod requests;
 mod response;
 mod results;
 mod saga;
+mod sent_key;
 pub mod template;
 mod view;
 mod waiting;
@@ -59,4 +61,5 @@ pub use replay::Replay;
 pub use response::Response;
 pub use results::{TEMPLATE_PREFIX, check_filled_text, http_services, request, uses_templates};
 pub use saga::{Saga, has_ended};
+pub use sent_key::{KeyLengths, check_reported_keys};
 pub use view::word;

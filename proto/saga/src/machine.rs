@@ -8,7 +8,8 @@ use covenant_rules::UnixMillis;
 
 use crate::budget::{Budgets, Retry};
 use crate::{
-    Answer, Counts, Effect, Event, Key, Limits, Replay, Saga, SagaId, SagaRecord, SagaState, has_ended,
+    Answer, Counts, Effect, Event, Key, KeyLengths, Limits, Replay, Saga, SagaId, SagaRecord, SagaState,
+    has_ended,
 };
 
 /// The maximum number of deadlines and retries handled in one `Tick`. The rest stay due for the next.
@@ -38,6 +39,7 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug, Default)]
 pub struct Machine {
     pub(crate) limits: Limits,
+    key_lengths: KeyLengths,
     pub(crate) now: UnixMillis,
     pub(crate) open: BTreeMap<SagaId, Box<Entry>>,
     pub(crate) bytes: usize,
@@ -56,8 +58,20 @@ impl Machine {
     /// Rebuilds the machine from a replayed log. It asks again about every call that was in flight (G4).
     #[must_use]
     pub fn recover(limits: Limits, now: UnixMillis, replay: Replay) -> (Self, Vec<Effect>) {
+        Self::recover_with(limits, KeyLengths::new(), now, replay)
+    }
+
+    /// Like [`Machine::recover`], with HTTP services that limit the length of keys.
+    #[must_use]
+    pub fn recover_with(
+        limits: Limits,
+        key_lengths: KeyLengths,
+        now: UnixMillis,
+        replay: Replay,
+    ) -> (Self, Vec<Effect>) {
         let mut machine = Self {
             limits,
+            key_lengths: key_lengths.clone(),
             now,
             ..Self::default()
         };
@@ -74,7 +88,9 @@ impl Machine {
                 for at in saga.runs() {
                     match (saga.run(at).state(), saga.action(at)) {
                         (StepState::Running, Some(_)) => saga.answer_try(at, Answer::Interrupted),
-                        (StepState::Running, None) => questions.push(Effect::Call(saga.call(at, true))),
+                        (StepState::Running, None) => {
+                            questions.push(Effect::Call(saga.call(at, true, &key_lengths)))
+                        }
                         _ => {}
                     }
                 }
@@ -292,7 +308,8 @@ impl Machine {
             } else {
                 &mut self.effects
             };
-            calls.extend(change.sends.iter().map(|at| Effect::Call(saga.call(*at, false))));
+            let call = |at: &usize| Effect::Call(saga.call(*at, false, &self.key_lengths));
+            calls.extend(change.sends.iter().map(call));
             self.appended.push_back((entry.latest.clone(), held));
             entry.number = self.durable + self.appended.len() as u64;
             self.counts.failed_compensations += change.failed_compensations;

@@ -153,8 +153,18 @@ impl Request {
         let holds = |conditions: &Conditions| conditions.iter().any(|fields| fields.iter().all(has));
         let all = || self.conditions().into_iter().flatten().flatten();
         let named = || all().map(|(path, _)| path);
-        if holds(&self.refused_if) {
-            return (Class::Refused, why);
+        if let Some(fields) = self.refused_if.iter().find(|fields| fields.iter().all(has)) {
+            // Only the start of a body is quoted, and the fields may come later. Their values are the definition's.
+            let said = fields.iter().filter_map(|(path, wanted)| {
+                let found = wanted
+                    .iter()
+                    .find(|one| value(path).is_some_and(|written| is(&written, one)))?;
+                Some(format!("{path} is {}", if found == "*" { "set" } else { found }))
+            });
+            return (
+                Class::Refused,
+                format!("{}: {why}", Vec::from_iter(said).join(" and ")),
+            );
         } else if holds(&self.pending_if) {
             return (Class::Pending, why);
         }

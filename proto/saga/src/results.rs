@@ -157,9 +157,13 @@ pub(crate) fn single(written: &str) -> Option<Value> {
     }
 }
 
-/// The field as the value of a placeholder. `None` if it is missing, null, a list or an object.
+/// The field as the value of a placeholder. `None` if it is missing or null.
 pub(crate) fn value(document: &[u8], path: &str) -> Option<Value> {
-    single(json::field(document, path)?)
+    let written = json::field(document, path)?;
+    match written.starts_with(['{', '[']) {
+        true => Some(Value::Literal(written.into())),
+        false => single(written),
+    }
 }
 
 #[cfg(test)]
@@ -167,12 +171,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kept_fields_keep_their_digits_and_only_single_values_fill_a_placeholder() {
+    fn kept_fields_keep_their_digits_and_lose_their_white_space() {
         let long = "x".repeat(1_024);
         let body = format!(
-            r#" {{"a" : [1, {{"id": 123456789012345678901}}], "long": "{long}", "p": 10.50, "s": "\"", "z": null}}"#
+            r#" {{"a" : [1, {{"id": 123456789012345678901}}, "\" "], "long": "{long}", "p": 10.50, "s": "\"", "z": null}}"#
         );
-        let paths = ["a.1.id", "long", "p", "s", "z", "a", "no", "a.2"].map(String::from);
+        let paths = ["a.1.id", "long", "p", "s", "z", "a", "no", "a.3"].map(String::from);
         let kept = json::keep(|path| json::field(body.as_bytes(), path), &paths, 1_024);
         let literal = |text: &str| Some(Value::Literal(text.into()));
         let text = Some(Value::Text("\"".into()));
@@ -184,7 +188,7 @@ mod tests {
                 literal("10.50"),
                 text,
                 None,
-                None,
+                literal(r#"[1,{"id":123456789012345678901},"\" "]"#),
                 None,
                 None
             ]

@@ -16,7 +16,7 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-/// What a placeholder stands for. Only an input can be a list or an object.
+/// What a placeholder stands for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Value {
     /// A text.

@@ -34,6 +34,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ("/covenant.v1.SagaService/GetSaga", FOLLOW),
     ("/covenant.v1.SagaService/ListSagas", FOLLOW),
     ("/covenant.v1.SagaService/WatchSagas", FOLLOW),
+    ("/covenant.v1.StepKeyService/ListStepKeys", FOLLOW),
     ("/covenant.v1.SagaService/ResolveSaga", ORDER),
     ("/covenant.v1.SagaService/RecoverSaga", ORDER),
     ("/covenant.v1.DefinitionService/StoreDefinition", ORDER),

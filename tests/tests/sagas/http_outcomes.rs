@@ -5,7 +5,7 @@ use std::fs;
 use covenant_tests::prelude::*;
 use covenant_tests::server::Server;
 
-use super::http_server::Listener;
+use super::http_server::{Listener, Request};
 
 /// A coordinator that knows one server as the services `api` and `oauth`.
 struct Rig {
@@ -298,6 +298,50 @@ async fn a_token_is_fetched_and_renewed_and_no_secret_is_shown() -> Result<()> {
         "{shown}"
     );
     Ok(())
+}
+
+#[tokio::test]
+async fn refused_tokens_are_spaced_out_and_sagas_wait_for_the_issuers_retry_after() -> Result<()> {
+    let rig = Rig::new().await?;
+    for id in ["first", "second"] {
+        let saga = rig.saga(&format!("start --id {id}"), "http: oauth", "POST /refunds")?;
+        let file = rig.directory.path().join("saga.yaml");
+        fs::write(
+            &file,
+            fs::read_to_string(&file)?.replace("attempts: 3", "attempts: 100"),
+        )?;
+        saga.exits(0).await?;
+    }
+    let mut asked = Vec::new();
+    while asked.len() < 4 {
+        let request = Request::read(tokio::time::timeout(WAIT_LIMIT, rig.api.accept()).await??).await?;
+        if !request.head.starts_with("POST /token") {
+            request.answer("401 No", "").await?;
+            continue;
+        }
+        asked.push(request.at);
+        let status = if asked.len() < 4 {
+            "200 OK"
+        } else {
+            "429 Quota\r\nRetry-After: 3600"
+        };
+        request
+            .answer(status, &format!(r#"{{"access_token": "t{}"}}"#, asked.len()))
+            .await?;
+    }
+    // The second token lasts for a second and the third for two. Both were asked for after the first had come.
+    ensure!(asked[3] - asked[0] >= Duration::from_secs(3), "{asked:?}");
+    for id in ["first", "second"] {
+        let waits = async || {
+            let shown = rig.coordinator.json(0, &format!("saga get {id}")).await?;
+            contains(
+                &shown["detail"].to_string(),
+                &["Retry-After", "token_url answered 429"],
+            )
+        };
+        eventually(waits).await?;
+    }
+    rig.api.has_nothing().await
 }
 
 #[tokio::test]

@@ -51,9 +51,8 @@ fn expected(path: &str) -> &'static [Role] {
         "Acknowledge" | "UpdateDeadLetters" | "ReportDelivery" => &[Consumer, Operator],
         "CopyReplica" => &[Role::Coordinator],
         "GetTransaction" | "ListTransactions" | "WatchTransactions" | "GetSaga" | "ListSagas"
-        | "WatchSagas" | "GetAccount" | "ListAccounts" | "ListEntries" | "ListUndecidable" => {
-            &[Caller, Viewer, Operator]
-        }
+        | "WatchSagas" | "ListStepKeys" | "GetAccount" | "ListAccounts" | "ListEntries"
+        | "ListUndecidable" => &[Caller, Viewer, Operator],
         "DescribeTransaction"
         | "FindTransactions"
         | "ListParticipants"

@@ -76,7 +76,9 @@ impl Driver {
         if !self.machine.is_serving() {
             return;
         }
-        let recovery = self.sagas.recover(self.machine.is_suspect());
+        let recovery = self
+            .sagas
+            .recover(self.machine.is_suspect(), &self.services.http.services);
         let is_first = recovery.is_some();
         self.perform_for_sagas(recovery.unwrap_or_default());
         while let Some(event) = self

@@ -2,7 +2,7 @@
 
 use covenant_net::Peer;
 use covenant_proto::v1::SagaDefinition;
-use covenant_saga::{Key, Saga, http_services};
+use covenant_saga::{Key, Saga, check_reported_keys, http_services};
 use tonic::{Code, Status};
 
 use crate::driver::Driver;
@@ -44,7 +44,8 @@ pub(super) fn check(
             }
         }
     }
-    Ok(())
+    check_reported_keys(&id.into(), definition, &services.key_lengths())
+        .map_err(|why| invalid("saga_id", why))
 }
 
 /// Checks that the peer may influence an open saga, which can then send a compensation to any of its services.

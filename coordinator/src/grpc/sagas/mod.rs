@@ -8,3 +8,4 @@ pub(super) mod http_access;
 mod saga_listing;
 mod saga_recovery;
 pub(super) mod saga_service;
+mod step_key_service;

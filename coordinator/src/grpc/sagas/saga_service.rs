@@ -289,7 +289,7 @@ fn check_is_new(driver: &mut Driver, id: &str, created: u64) -> Result<(), Statu
     ))
 }
 
-fn find(driver: &Driver, id: &str) -> Result<SagaRecord, Status> {
+pub(super) fn find(driver: &Driver, id: &str) -> Result<SagaRecord, Status> {
     driver
         .sagas
         .get(id)

@@ -9,16 +9,14 @@ use covenant_saga::Answer;
 use covenant_saga::http::{Content, Purpose, Request};
 use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
-use sha2::{Digest, Sha256};
 
 use super::body;
 use super::permit::Permit;
+use super::renewal::NoToken;
 use super::secrets::Secrets;
 use super::settings::Service;
 
 const DEFAULT_KEY_HEADER: &str = "idempotency-key";
-/// The length of a UUID, which some services demand as a key.
-const UUID_CHARS: usize = 36;
 
 /// One try of a step.
 pub(super) struct Exchange {
@@ -46,7 +44,10 @@ impl Exchange {
         };
         let headers = match tokio::time::timeout(permit.time_left(), service.headers()).await {
             Ok(Ok(headers)) => headers,
-            Ok(Err(why)) => return Answer::NotDone(format!("no token for {name}: {why}"), None),
+            Ok(Err(NoToken { why, retry_after })) => {
+                let why = format!("no token for {name}: {why}");
+                return with_pause(Answer::NotDone(why, None), retry_after);
+            }
             Err(_) => return Answer::NotDone(format!("no token for {name} came in time"), None),
         };
         if let Some(clash) = request
@@ -119,13 +120,7 @@ impl Exchange {
             covenant_saga::Response::new(status.as_u16(), body.as_deref().ok().map(str::as_bytes));
         (received.header, received.is_secret) = (&header, &is_secret);
         let answer = request.read(&received, why.trim_end_matches([':', ' ']).to_owned());
-        let pause = retry_after(&response).map(|pause| pause.as_millis().try_into().unwrap_or(u64::MAX));
-        match (answer, pause) {
-            (answer @ (Answer::NotDone(..) | Answer::Unknown(_) | Answer::RetryAfter(..)), Some(ms)) => {
-                Answer::RetryAfter(ms, answer.into())
-            }
-            (answer, _) => answer,
-        }
+        with_pause(answer, retry_after(&response))
     }
 
     fn build(&self, request: &Request, url: Url, service: &Service, permit: &Arc<Permit>) -> RequestBuilder {
@@ -140,8 +135,7 @@ impl Exchange {
         built = built.header(ACCEPT_ENCODING, "identity");
         if request.purpose == Purpose::Work {
             let name = request.key_header.as_ref().or(service.key_header.as_ref());
-            let key = shortened(&self.key, request.key_length.or(service.key_length));
-            built = built.header(name.map_or(DEFAULT_KEY_HEADER, String::as_str), key);
+            built = built.header(name.map_or(DEFAULT_KEY_HEADER, String::as_str), &request.key);
         }
         built = match request.content {
             Some(Content::Json) => built.header(CONTENT_TYPE, "application/json"),
@@ -159,8 +153,8 @@ impl Exchange {
 }
 
 impl Service {
-    /// The headers of its settings as they are now. The error says why there is no token.
-    async fn headers(&self) -> Result<HeaderMap, String> {
+    /// The headers of its settings as they are now.
+    async fn headers(&self) -> Result<HeaderMap, NoToken> {
         let given = self.headers.iter();
         let mut headers =
             HeaderMap::from_iter(given.map(|(name, value)| (name.clone(), (*value.current()).clone())));
@@ -168,6 +162,16 @@ impl Service {
             headers.insert(AUTHORIZATION, tokens.current().await?);
         }
         Ok(headers)
+    }
+}
+
+/// Adds a `Retry-After` to an answer that another try follows.
+fn with_pause(answer: Answer, pause: Option<Duration>) -> Answer {
+    match (answer, pause) {
+        (answer @ (Answer::NotDone(..) | Answer::Unknown(_) | Answer::RetryAfter(..)), Some(pause)) => {
+            Answer::RetryAfter(pause.as_millis().try_into().unwrap_or(u64::MAX), answer.into())
+        }
+        (answer, _) => answer,
     }
 }
 
@@ -203,36 +207,9 @@ fn header(response: &Response, name: &str) -> Option<String> {
     Some(absolute.map_or(text, String::from))
 }
 
-/// A key that is too long is replaced by its hash, in the form of a UUID if that fits. This must never change.
-fn shortened(key: &str, most: Option<usize>) -> String {
-    let Some(most) = most.filter(|most| key.len() > *most) else {
-        return key.to_owned();
-    };
-    let hex = String::from_iter(Sha256::digest(key).iter().map(|byte| format!("{byte:02x}")));
-    match most {
-        ..UUID_CHARS => hex[..most].to_owned(),
-        _ => format!(
-            "{}-{}-4{}-a{}-{}",
-            &hex[..8],
-            &hex[8..12],
-            &hex[12..15],
-            &hex[15..18],
-            &hex[18..30]
-        ),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_long_key_always_has_the_same_hash() {
-        let key = "a".repeat(64);
-        assert_eq!([None, Some(64)].map(|most| shortened(&key, most)), [&*key; 2]);
-        assert_eq!(shortened(&key, Some(63)), "ffe054fe-7ae0-4cb6-adc6-5c3af9b61d52");
-        assert_eq!(shortened(&key, Some(16)), "ffe054fe7ae0cb6d");
-    }
 
     #[test]
     fn a_link_is_followed_only_below_the_services_url() {

@@ -6,6 +6,7 @@ mod body;
 mod exchange;
 mod oauth;
 mod permit;
+mod renewal;
 mod secrets;
 mod settings;
 

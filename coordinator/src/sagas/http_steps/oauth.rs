@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use covenant_net::Secret;
-use covenant_outbound::cause;
+use covenant_outbound::{cause, retry_after};
 use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
 use reqwest::{Client, Url};
 use serde::Deserialize;
@@ -15,13 +15,12 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 
 use super::body;
+use super::renewal::{NoToken, Renewal};
 use super::secrets::Secrets;
 
 /// How long a token is used if the server does not say when it expires, and at most.
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(3_600);
 const MAX_LIFETIME: Duration = Duration::from_secs(86_400);
-/// After a failure, the tries of all sagas share its answer for so long.
-const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The table `oauth` of a service.
 #[derive(Clone, Debug, Deserialize)]
@@ -41,8 +40,8 @@ pub(super) struct Tokens {
     url: Url,
     client: Client,
     secret: Secret<String>,
-    /// The last answer, and until when it is used. It is locked while a token is fetched, so that one request serves all tries.
-    last: Mutex<Option<(Result<HeaderValue, String>, Instant)>>,
+    /// It is locked while a token is fetched, so that one request serves all tries.
+    renewal: Mutex<Renewal>,
 }
 
 impl Settings {
@@ -59,7 +58,7 @@ impl Settings {
             settings: self,
             url,
             client,
-            last: Mutex::default(),
+            renewal: Mutex::default(),
         })
     }
 }
@@ -69,33 +68,33 @@ impl Tokens {
         self.secret.current()
     }
 
-    /// The value of `Authorization`. The error says why there is none.
-    pub(super) async fn current(&self) -> Result<HeaderValue, String> {
-        let mut last = self.last.lock().await;
-        if let Some((answer, until)) = &*last
-            && Instant::now() < *until
-        {
-            return answer.clone();
+    /// The value of `Authorization`.
+    pub(super) async fn current(&self) -> Result<HeaderValue, NoToken> {
+        let mut renewal = self.renewal.lock().await;
+        let asked = Instant::now();
+        if let Some(answer) = renewal.answer(asked) {
+            return answer;
         }
-        let (asked, fetched) = (Instant::now(), self.fetch().await);
-        // A tenth of the lifetime is left for the requests that use the token last.
-        let until = fetched
-            .as_ref()
-            .map_or(Instant::now() + FAILURE_PAUSE, |(_, lifetime)| {
-                asked + *lifetime * 9 / 10
-            });
-        last.insert((fetched.map(|(token, _)| token), until)).0.clone()
+        renewal.asking(asked);
+        match self.fetch().await {
+            Ok((token, lifetime)) => {
+                renewal.got(asked, token.clone(), lifetime);
+                Ok(token)
+            }
+            Err(cause) => {
+                let now = Instant::now();
+                renewal.failed(now, cause.clone());
+                renewal.answer(now).unwrap_or(Err(cause))
+            }
+        }
     }
 
-    /// Forgets a token that the service has refused, unless it was replaced already.
+    /// Notes that the service has answered 401 to this token.
     pub(super) async fn refused(&self, token: &HeaderValue) {
-        self.last
-            .lock()
-            .await
-            .take_if(|(last, _)| last.as_ref() == Ok(token));
+        self.renewal.lock().await.refused(Instant::now(), token);
     }
 
-    async fn fetch(&self) -> Result<(HeaderValue, Duration), String> {
+    async fn fetch(&self) -> Result<(HeaderValue, Duration), NoToken> {
         let (given, secret) = (&self.settings, self.client_secret());
         let mut form = vec![("grant_type", "client_credentials")];
         form.extend(given.scope.as_deref().map(|scope| ("scope", scope)));
@@ -117,7 +116,9 @@ impl Tokens {
             .send()
             .await
             .map_err(cause)?;
-        let (status, text) = (response.status(), body::read(&mut response).await?);
+        let (status, retry_after) = (response.status(), retry_after(&response));
+        let failed = |why| NoToken { why, retry_after };
+        let text = body::read(&mut response).await.map_err(failed)?;
         let answer: Value = serde_json::from_str(&text).unwrap_or_default();
         let token = answer["access_token"]
             .as_str()
@@ -129,7 +130,7 @@ impl Tokens {
             secrets.add(&secret);
             secrets.add(&covenant_saga::template::encode(&secret));
             let code = secrets.quote(answer["error"].as_str().unwrap_or("no access_token"));
-            return Err(format!("oauth.token_url answered {status}: {code:.64}"));
+            return Err(failed(format!("oauth.token_url answered {status}: {code:.64}")));
         };
         token.set_sensitive(true);
         let seconds = &answer["expires_in"];

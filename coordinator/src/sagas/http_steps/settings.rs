@@ -7,6 +7,7 @@ use std::sync::Arc;
 use covenant_net::{Peer, Role, Secret};
 use covenant_outbound::{Signer, cause, client_for, is_loopback};
 use covenant_rules::Name;
+use covenant_saga::KeyLengths;
 use covenant_saga::http::{check_key, is_own_header};
 use reqwest::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use reqwest::{Client, Identity, Url};
@@ -72,7 +73,7 @@ pub(super) struct Service {
     pub(super) signer: Signer,
     pub(super) max_requests: usize,
     pub(super) key_header: Option<String>,
-    pub(super) key_length: Option<usize>,
+    key_length: Option<usize>,
     pub(super) tokens: Option<Tokens>,
 }
 
@@ -100,6 +101,11 @@ impl HttpServices {
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str)
+    }
+
+    pub(crate) fn key_lengths(&self) -> KeyLengths {
+        let limit = |(name, service): (&String, &Arc<Service>)| Some((name.clone(), service.key_length?));
+        self.0.iter().filter_map(limit).collect()
     }
 
     /// Whether the peer may have the coordinator call this service with its credentials. `None` if there is no such service.

@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::compact;
 use crate::TEMPLATE_PREFIX;
+use crate::sent_key::KEY;
 use crate::template::{Fill, Value};
 
 const MAX_NAME_BYTES: usize = 64;
@@ -151,10 +152,10 @@ impl Scope {
         self.has_used_id.get()
     }
 
-    /// The value of a name, or `None` for the result of a step, which only the coordinator will know.
+    /// The value of a name, or `None` for the key or the result of a step, which only the coordinator will know.
     pub(super) fn lookup(&self, name: &str) -> Result<Option<Value>, String> {
         let (value, first) = (self.values.get(name), name.split('.').next().unwrap_or(name));
-        if value.is_none() && !self.steps.contains(first) {
+        if value.is_none() && name != KEY && !self.steps.contains(first) {
             let way = self.way_out(name, first);
             return Err(format!(
                 "${name} is neither an input nor the result of a step; {way}"
@@ -175,7 +176,8 @@ impl Scope {
     }
 
     fn way_out(&self, name: &str, first: &str) -> String {
-        let known = Vec::from_iter(self.values.keys().chain(&self.steps).map(String::as_str));
+        let mut known = Vec::from_iter(self.values.keys().chain(&self.steps).map(String::as_str));
+        known.extend((first == "step").then_some(KEY));
         let is_start = |one: &&&str| one.strip_prefix(first).is_some_and(|rest| rest.starts_with('-'));
         match known.iter().find(is_start) {
             _ if self.values.contains_key(first) => {
@@ -189,7 +191,8 @@ impl Scope {
     /// Fills a text that must be complete before the saga starts.
     pub fn text(&self, template: &str) -> Result<String, String> {
         let too_late = |name: &str| {
-            format!("${name} is the result of a step, which can be used only in `json`, `form` and `request`")
+            let what = if name == KEY { "key" } else { "result" };
+            format!("${name} is the {what} of a step, which can be used only in `json`, `form` and `request`")
         };
         let lookup = |name: &str| self.lookup(name)?.map(Some).ok_or_else(|| too_late(name));
         match self.has_placeholders() {

@@ -4,6 +4,7 @@ mod check;
 mod file;
 mod inputs;
 mod inspect;
+mod keys;
 mod ledger;
 pub(super) mod lost;
 mod payload;
@@ -48,6 +49,8 @@ pub(crate) enum Verb {
     /// Show a saga's steps and history. If it is STUCK, also show what each admin command would do.
     #[command(after_help = EXIT_CODES)]
     Get(inspect::GetArgs),
+    /// Print the idempotency keys of a saga's HTTP steps, as their services get them.
+    Keys(inspect::GetArgs),
     /// List sagas and the steps that they are waiting for. Open sagas come first.
     List(inspect::ListArgs),
     /// Print a line for each change of a saga. The watch reconnects if the coordinator restarts.
@@ -70,6 +73,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
         Verb::Check(args) => check::run(args),
         Verb::Start(args) => start::run(args).await,
         Verb::Get(args) => inspect::get(args).await,
+        Verb::Keys(args) => keys::run(args).await,
         Verb::List(args) => inspect::list(args).await,
         Verb::Watch(args) => inspect::watch(args).await,
         Verb::Cancel(args) => start::cancel(args).await,
