@@ -1,5 +1,6 @@
-# Adyen reports the outcome of a capture or a reversal only by a webhook, whose merchantReference is the request's `reference`.
-# That is the step's key here, so your webhook's handler completes the step with PUT /v1/actions/KEY.
+# Written for the version of the Checkout API in the url of services.toml.
+# Adyen reports outcomes by webhooks, whose merchantReference is the request's `reference`. That is the step's key here,
+# so adyen_webhooks.py can complete the step.
 name: adyen-order
 inputs: {merchant: text, shopper: text, card: text, cents: integer, rate: text}
 steps:
@@ -9,7 +10,8 @@ steps:
       request: POST /payments
       json:
         merchantAccount: $merchant
-        reference: $saga.id
+        reference: $step.key
+        merchantOrderReference: $saga.id
         amount: {currency: USD, value: $cents}
         paymentMethod: {type: scheme, storedPaymentMethodId: $card}
         shopperReference: $shopper
@@ -17,20 +19,26 @@ steps:
         recurringProcessingModel: CardOnFile
         returnUrl: https://shop.example/paid
         additionalData: {manualCapture: "true"}
-      done-if: {resultCode: Authorised}
-      refused-if: {resultCode: [Refused, Cancelled, Error]}
+      # A partial authorisation counts as done, so that it gets its undo. The capture of the whole amount then fails.
+      done-if: {resultCode: [Authorised, PartiallyAuthorised, Success]}
+      refused-if:
+        - resultCode: [Refused, Cancelled, Error]
+        # These take no money unless the shopper acts, and the saga shows the shopper nothing.
+        - resultCode: [RedirectShopper, IdentifyShopper, ChallengeShopper, PresentToShopper]
+        - resultCode: [AuthenticationFinished, AuthenticationNotRequired]
+      pending-if: {resultCode: [Pending, Received]}
     undo:
-      # A reversal cancels the payment, or refunds it if it was captured.
+      # A reversal cancels the payment, or refunds it if anybody has captured it.
       http: adyen
       request: POST /payments/$authorise.pspReference/reversals
-      json: {merchantAccount: $merchant, reference: $saga.id/1/undo}
+      json: {merchantAccount: $merchant, reference: $step.key}
       pending-if: {status: received}
   - name: capture
     undo: none
     do:
       http: adyen
       request: POST /payments/$authorise.pspReference/captures
-      json: {merchantAccount: $merchant, reference: $saga.id/2/do, amount: {currency: USD, value: $cents}}
+      json: {merchantAccount: $merchant, reference: $step.key, amount: {currency: USD, value: $cents}}
       pending-if: {status: received}
   - name: ship
     pivot: true
@@ -39,7 +47,7 @@ steps:
       request: POST /transactions
       json: {rate: $rate, metadata: $saga.id, async: true}
       repeatable: false
-      done-if: {status: SUCCESS}
-      refused-if: {status: ERROR}
-      pending-if: {status: [QUEUED, WAITING]}
+      done-if: {status: [SUCCESS, REFUNDREJECTED]}
+      refused-if: {status: [ERROR, REFUNDED]}
+      pending-if: {status: [QUEUED, WAITING, REFUNDPENDING]}
       poll: {request: GET /transactions/$response.object_id}

@@ -1,3 +1,4 @@
+# Written for version 2 of the Orders and Payments APIs, with the header Prefer of services.toml.
 # The buyer has approved the order already. PayPal may refuse a repeat, so a refusal after a lost response is not believed.
 name: paypal-order
 inputs: {order: text, rate: text}
@@ -8,23 +9,47 @@ steps:
       request: POST /v2/checkout/orders/$order/authorize
       json: {}
       repeat-within: 5h
-      done-if: {purchase_units.0.payments.authorizations.0.status: CREATED}
-      refused-if: [{purchase_units.0.payments.authorizations.0.status: DENIED}, {status: APPROVED}]
+      # An order that may have taken money counts as done, so that it gets its undo. That includes an authorization which
+      # is CAPTURED, PARTIALLY_CAPTURED or VOIDED. PayPal then refuses the capture.
+      done: [200, 201, 422]
+      done-if: {status: [COMPLETED, SAVED]}
+      refused-if:
+        - {details.0.issue: [INSTRUMENT_DECLINED, TRANSACTION_REFUSED, PAYER_CANNOT_PAY, ORDER_NOT_APPROVED]}
+        - {purchase_units.0.payments.authorizations.0.status: DENIED}
+        - {status: [CREATED, APPROVED, PAYER_ACTION_REQUIRED, VOIDED]}
+      # After another error, such as ORDER_ALREADY_AUTHORIZED, only the order shows whether the buyer has paid.
+      pending-if: [{purchase_units.0.payments.authorizations.0.status: PENDING}, {name: UNPROCESSABLE_ENTITY}]
+      poll: {request: GET /v2/checkout/orders/$order}
       lookup: {request: GET /v2/checkout/orders/$order}
     undo:
       http: paypal
       request: POST /v2/payments/authorizations/$authorise.purchase_units[0].payments.authorizations[0].id/void
       json: {}
-      # After a capture and its refund there is nothing left to void.
+      # A void succeeds after a partial capture, and fails after a refund. Only the order shows whether the money is back.
       done: [200, 422]
-      done-if: [{status: VOIDED}, {details.0.issue: [PREVIOUSLY_VOIDED, PREVIOUSLY_CAPTURED]}]
+      pending-if: [{status: "*"}, {name: "*"}]
+      poll:
+        request: GET /v2/checkout/orders/$order
+        at: purchase_units[0].payments
+        done-if:
+          - {authorizations.0.status: [VOIDED, DENIED]}
+          - {captures.0.status: [REFUNDED, DECLINED, FAILED]}
+        refused-if:
+          - {captures.0.status: [COMPLETED, PARTIALLY_REFUNDED]}
+          - {captures.1: "*"}
+          - {authorizations.0.status: [CREATED, PARTIALLY_CAPTURED]}
+        pending-if:
+          - {authorizations.0.status: PENDING}
+          - {captures.0.status: PENDING}
+          - {refunds.0.status: PENDING}
   - name: capture
     do:
       http: paypal
       request: POST /v2/payments/authorizations/$authorise.purchase_units[0].payments.authorizations[0].id/capture
       json: {final_capture: true}
+      # If somebody has refunded it meanwhile, nothing is shipped. The undo of authorise finds any money that is left.
       done-if: {status: COMPLETED}
-      refused-if: {status: [DECLINED, FAILED]}
+      refused-if: {status: [DECLINED, FAILED, REFUNDED, PARTIALLY_REFUNDED]}
       pending-if: {status: PENDING}
       poll: {request: GET /v2/payments/captures/$response.id}
     undo:
@@ -42,7 +67,7 @@ steps:
       request: POST /transactions
       json: {rate: $rate, metadata: $saga.id, async: true}
       repeatable: false
-      done-if: {status: SUCCESS}
-      refused-if: {status: ERROR}
-      pending-if: {status: [QUEUED, WAITING]}
+      done-if: {status: [SUCCESS, REFUNDREJECTED]}
+      refused-if: {status: [ERROR, REFUNDED]}
+      pending-if: {status: [QUEUED, WAITING, REFUNDPENDING]}
       poll: {request: GET /transactions/$response.object_id}

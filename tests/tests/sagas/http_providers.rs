@@ -1,20 +1,15 @@
 //! The definitions of examples/http/providers against their mock, under lost and late messages, kills, pauses and takeovers.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::net::SocketAddr;
 
 use covenant_client::v1::{SagaNoteKind, SagaProblem, SagaState};
-use covenant_proto::v1::action_service_client::ActionServiceClient;
-use covenant_proto::v1::{ActionAnswer, ActionOutcome, CompleteActionRequest};
 use covenant_tests::etcd::Etcd;
 use covenant_tests::prelude::*;
-use covenant_tests::server::{READY_TIMEOUT, free_port};
 
 use super::http_orders::{Faults, GRACE, TIMEOUT, proxy};
 use super::http_server::Listener;
+use super::provider_mock::{Mock, PROVIDERS, copy_example, start_line};
 
-const PROVIDERS: [&str; 3] = ["stripe", "paypal", "adyen"];
 /// A name, the shipping rate, and what the books have if no fault changes the saga's course.
 type Case = (&'static str, &'static str, &'static str);
 /// A provider and a case.
@@ -34,13 +29,7 @@ const COPIES: usize = 4;
 async fn start(cluster: &Cluster, kind: Kind, suffix: &str) -> Result<(String, Kind)> {
     let (provider, (case, rate, _)) = kind;
     let id = format!("{provider}-{case}-{suffix}");
-    let inputs = match provider {
-        "stripe" => format!("card={id} --set cents=100"),
-        "paypal" => format!("order={id}"),
-        _ => format!("card={id} --set cents=100 --set merchant=m --set shopper=s"),
-    };
-    let line =
-        format!("saga start {provider}.yaml --id {id} --set rate={rate} --set {inputs} -o json --endpoint");
+    let line = start_line(provider, &id, rate) + " -o json --endpoint";
     let started = async || {
         let mut process = covenant(&line)
             .arg(cluster.endpoints())
@@ -56,54 +45,13 @@ async fn start(cluster: &Cluster, kind: Kind, suffix: &str) -> Result<(String, K
     Ok((id, kind))
 }
 
-/// Does what the handler of Adyen's webhooks does for this saga.
-async fn complete(cluster: &mut Cluster, mock: &Value, id: &str) -> Result<()> {
-    let webhooks = mock["webhooks"].as_object().context("no webhooks")?;
-    let owner = cluster.complete().await?;
-    let mut client = ActionServiceClient::new(cluster.member(owner).launch().channel().await?);
-    for (key, is_done) in webhooks
-        .iter()
-        .filter(|(key, _)| key.starts_with(&format!("{id}/")))
-    {
-        let mut answer = ActionAnswer::default();
-        answer.set_outcome(if *is_done == true {
-            ActionOutcome::Done
-        } else {
-            ActionOutcome::Refused
-        });
-        client
-            .complete_action(CompleteActionRequest {
-                key: key.clone(),
-                answer: Some(answer),
-            })
-            .await?;
-    }
-    Ok(())
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_customer_pays_once_or_not_at_all_or_the_saga_is_stuck_and_says_why() -> Result<()> {
-    let (example, (address, _port)) = (repository().join("examples/http/providers"), free_port()?);
-    let mut mock = program("python3")
-        .arg(example.join("mock.py"))
-        .arg(address.port().to_string())
-        .spawn()?;
-    mock.first_line(READY_TIMEOUT).await?;
     let (etcd, listener) = (Etcd::start(1, "").await?, Listener::new().await?);
     let plan = Plan::new()?.on_etcd(&etcd, 2)?.set("etcd.lease_ms", 5_000);
-    for entry in fs::read_dir(&example)? {
-        let (name, text) = (entry?.file_name(), |name| fs::read_to_string(example.join(name)));
-        let Ok(text) = text(&name) else { continue };
-        let text = text.replace("127.0.0.1:8004", &listener.address()?.to_string());
-        let text = text.replace(
-            "    do:\n",
-            &format!("    timeout: {TIMEOUT}\n    backoff: 50ms\n    do:\n"),
-        );
-        let text = text.replace("      request:", &format!("      grace: {GRACE}\n      request:"));
-        fs::write(plan.directory().join(name), text)?;
-    }
-    let _proxy = tokio::spawn(proxy(listener, address, 1, Faults::default()));
-    let services = plan.directory().join("services.toml");
+    let mock = Mock::start(plan.others.iter().chain([&plan.coordinator])).await?;
+    let services = copy_example(plan.directory(), listener.address()?, TIMEOUT, GRACE)?;
+    let _proxy = tokio::spawn(proxy(listener, mock.address, 1, Faults::default()));
     let (mut cluster, mut orders) = (
         plan.set("http_services", services.display()).start().await?,
         Vec::new(),
@@ -115,8 +63,8 @@ async fn every_customer_pays_once_or_not_at_all_or_the_saga_is_stuck_and_says_wh
     );
     for round in 0..ROUNDS {
         for kind in &unseen {
-            // The keys of the second round are too long for PayPal and Adyen.
-            orders.push(start(&cluster, *kind, &"x".repeat(round * 60)).await?);
+            // The keys of the second round are too long for PayPal.
+            orders.push(start(&cluster, *kind, &"x".repeat(round * 30)).await?);
         }
         let owner = cluster.complete().await?;
         if round == 0 {
@@ -135,17 +83,13 @@ async fn every_customer_pays_once_or_not_at_all_or_the_saga_is_stuck_and_says_wh
             cluster.member(owner).kill_and_restart().await?;
         }
     }
-    let stuck = audit(&mut cluster, address, &orders, &mut unseen).await?;
+    let stuck = audit(&cluster, &mock, &orders, &mut unseen).await?;
     ensure!(stuck <= orders.len() / 2, "{stuck} orders are stuck");
-    repeat_until_seen(&mut cluster, address, unseen).await
+    repeat_until_seen(&mut cluster, &mock, unseen).await
 }
 
 /// Starts more orders and kills their coordinator, until one of each kind has run its course.
-async fn repeat_until_seen(
-    cluster: &mut Cluster,
-    mock: SocketAddr,
-    mut unseen: BTreeSet<Kind>,
-) -> Result<()> {
+async fn repeat_until_seen(cluster: &mut Cluster, mock: &Mock, mut unseen: BTreeSet<Kind>) -> Result<()> {
     let mut rounds = 0..MORE_ROUNDS;
     while !unseen.is_empty() {
         let Some(round) = rounds.next() else {
@@ -162,25 +106,17 @@ async fn repeat_until_seen(
     Ok(())
 }
 
-/// Waits until each order rests, and compares it with the books of the mock at this address. Takes the kinds of
+/// Waits until each order rests, and compares it with the books of the mock. Takes the kinds of
 /// those that ran their course out of `unseen`, and returns how many are stuck.
 async fn audit(
-    cluster: &mut Cluster,
-    address: SocketAddr,
+    cluster: &Cluster,
+    mock: &Mock,
     orders: &[(String, Kind)],
     unseen: &mut BTreeSet<Kind>,
 ) -> Result<usize> {
-    let read = || {
-        anyhow::Ok(serde_json::from_str::<Value>(
-            &program(format!("curl -sSf --noproxy * http://{address}/books"))
-                .output()?
-                .stdout,
-        )?)
-    };
     let mut ended = Vec::new();
     for (id, kind) in orders {
         let rests = async || {
-            complete(cluster, &read()?, id).await?;
             let (saga, _) = cluster.client().sagas().get(id, WAIT_LIMIT).await?;
             ensure!(
                 matches!(
@@ -196,7 +132,7 @@ async fn audit(
             kind,
         ));
     }
-    let (mock, mut stuck) = (read()?, 0);
+    let (mock, mut stuck) = (mock.books()?, 0);
     for (saga, kind @ (_, (.., expected))) in ended {
         let done = mock["books"][&saga.saga_id].as_array().into_iter().flatten();
         let done = Vec::from_iter(done.filter_map(Value::as_str)).join(" ");

@@ -3,6 +3,7 @@
 mod actions;
 mod command;
 mod http;
+mod http_keys;
 mod http_orders;
 mod http_outcomes;
 mod http_providers;
@@ -12,6 +13,8 @@ mod keeping;
 mod lost;
 mod orders;
 mod played;
+mod provider_mock;
+mod provider_statuses;
 mod reservations;
 mod restored;
 mod restored_again;

@@ -1,0 +1,1 @@
+"""The providers that mock.py imitates, and the books that they share."""
