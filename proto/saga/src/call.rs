@@ -4,8 +4,8 @@ use bytes::Bytes;
 use covenant_proto::v1::{Action, StepAction, StepBranch, StepState, StepWork};
 use covenant_rules::{MAX_ID_BYTES, Name, Wait};
 
-use crate::results::{Filled, fill, has_templates, value, works};
-use crate::sent_key::{KEY, has_key_placeholder, sent_key};
+use crate::results::{Filled, KEY, fill, has_key_placeholder, has_templates, value, works};
+use crate::sent_key::sent_key;
 use crate::template::{Fill, Value};
 use crate::{Call, Key, KeyLengths, MAX_RESULT_BYTES, MAX_TEXT_BYTES, Saga, Work, http};
 

@@ -8,8 +8,7 @@ use covenant_rules::{Limits, Name};
 use prost::Message;
 
 use crate::http::{MAX_FIELDS, Request};
-use crate::results::{is_http, placeholders, request, wanted, works};
-use crate::sent_key::{KEY, has_key_placeholder, is_key};
+use crate::results::{KEY, has_key_placeholder, is_http, is_key, placeholders, request, wanted, works};
 
 /// The maximum number of steps in a saga.
 pub const MAX_STEPS: usize = 32;

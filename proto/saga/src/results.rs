@@ -11,6 +11,8 @@ use crate::template::{Fill, Value};
 
 /// How a payload begins whose JSON has placeholders for results. The recipient gets only the filled JSON.
 pub const TEMPLATE_PREFIX: &str = "covenant-json/1 ";
+/// The placeholder for the key of an HTTP step.
+pub(crate) const KEY: &str = "step.key";
 /// The maximum size of a payload or a body once it is filled.
 const MAX_FILLED_BYTES: usize = 32 * 1024;
 
@@ -115,6 +117,16 @@ pub(crate) fn placeholders(work: &StepWork) -> Result<Vec<(String, String)>, Str
             .map_err(|why| format!("poll: {why}"))?;
     }
     Ok(names.into_inner())
+}
+
+/// Whether `$step.key` is the key. If a step is named `step`, it is a field of that step's result.
+pub(crate) fn has_key_placeholder(steps: &[SagaStep]) -> bool {
+    steps.iter().all(|step| step.name != "step")
+}
+
+/// Whether the step and the field that [`placeholders`] has found spell `$step.key`.
+pub(crate) fn is_key((step, field): &(String, String)) -> bool {
+    KEY.split_once('.') == Some((step, field))
 }
 
 /// The fields of a request's own response that its poll uses.

@@ -7,11 +7,9 @@ use sha2::{Digest, Sha256};
 
 use crate::http::Request;
 use crate::placeholders::{Part, parts};
-use crate::results::{placeholders, request};
+use crate::results::{KEY, has_key_placeholder, is_key, placeholders, request};
 use crate::{Key, Saga, SagaId};
 
-/// The placeholder for the key.
-pub(crate) const KEY: &str = "step.key";
 /// The length of a UUID, which some services demand as a key.
 const UUID_CHARS: usize = 36;
 /// A key that a service must report back is checked with room for so many retries by an operator.
@@ -19,16 +17,6 @@ const RETRIES: u32 = 99;
 
 /// The most characters of a key, for each service that has a limit.
 pub type KeyLengths = BTreeMap<String, usize>;
-
-/// Whether `$step.key` is the key. If a step is named `step`, it is a field of that step's result.
-pub(crate) fn has_key_placeholder(steps: &[SagaStep]) -> bool {
-    steps.iter().all(|step| step.name != "step")
-}
-
-/// Whether the step and the field that [`placeholders`] has found spell `$step.key`.
-pub(crate) fn is_key((step, field): &(String, String)) -> bool {
-    KEY.split_once('.') == Some((step, field))
-}
 
 /// This must never change, or a service would not recognise the repeats of open sagas.
 fn hash(key: &str, most: usize) -> String {

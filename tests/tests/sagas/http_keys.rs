@@ -145,5 +145,11 @@ async fn g20_a_step_named_step_keeps_its_field_and_only_http_requests_have_the_k
             .await?
             .says(&[way_out])?;
     }
-    Ok(())
+    let with_input =
+        "{name: a, pivot: true, do: {http: api, request: PUT /a/$step.key}}]\ninputs: {step: object} #";
+    let checked = rig
+        .saga("start --id new --set step={}", with_input)?
+        .exits(2)
+        .await?;
+    checked.says(&["an input has no fields"])
 }

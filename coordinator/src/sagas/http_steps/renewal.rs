@@ -11,6 +11,8 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const MAX_FAILURE_PAUSE: Duration = Duration::from_secs(60);
 /// The longest pause between two tokens that the service refuses.
 const MAX_REFUSAL_PAUSE: Duration = Duration::from_secs(600);
+/// A token that is first refused at this age has expired or was revoked. It is replaced at once.
+const WORKED: Duration = Duration::from_secs(60);
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(86_400);
 
 /// Why there is no token.
@@ -119,8 +121,7 @@ impl Renewal {
             return;
         };
         token.is_refused = true;
-        // It has worked for a while, so this is a new trouble, such as a revocation.
-        if now >= token.asked + MAX_REFUSAL_PAUSE {
+        if now >= token.asked + WORKED {
             self.refusal_pause = Duration::ZERO;
         }
     }
@@ -172,8 +173,11 @@ mod tests {
 
     #[test]
     fn a_token_that_has_worked_is_replaced_at_once() {
-        let is_401 = |second| second < 10 || (700..702).contains(&second);
-        assert_eq!(questions(800, |_| Ok(()), is_401), [0, 1, 2, 4, 8, 16, 701, 702]);
+        let is_401 = |second| second < 200 || second % 300 == 50;
+        assert_eq!(
+            questions(1_000, |_| Ok(()), is_401),
+            [0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 351, 651, 951]
+        );
     }
 
     #[test]

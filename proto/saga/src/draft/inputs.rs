@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::compact;
 use crate::TEMPLATE_PREFIX;
-use crate::sent_key::KEY;
+use crate::results::KEY;
 use crate::template::{Fill, Value};
 
 const MAX_NAME_BYTES: usize = 64;
@@ -155,7 +155,8 @@ impl Scope {
     /// The value of a name, or `None` for the key or the result of a step, which only the coordinator will know.
     pub(super) fn lookup(&self, name: &str) -> Result<Option<Value>, String> {
         let (value, first) = (self.values.get(name), name.split('.').next().unwrap_or(name));
-        if value.is_none() && name != KEY && !self.steps.contains(first) {
+        let is_key = name == KEY && !self.values.contains_key(first);
+        if value.is_none() && !is_key && !self.steps.contains(first) {
             let way = self.way_out(name, first);
             return Err(format!(
                 "${name} is neither an input nor the result of a step; {way}"
