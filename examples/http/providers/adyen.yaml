@@ -1,6 +1,6 @@
 # Written for the version of the Checkout API in the url of services.toml.
 # Adyen reports outcomes by webhooks, whose merchantReference is the request's `reference`. That is the step's key here,
-# so adyen_webhooks.py can complete the step.
+# so adyen_webhooks.py can complete the step. If you add a step before these, change their numbers there.
 name: adyen-order
 inputs: {merchant: text, shopper: text, card: text, cents: integer, rate: text}
 steps:

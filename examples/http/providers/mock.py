@@ -65,15 +65,13 @@ def plan(plans: Json) -> None:
 
 def deliver_webhooks(coordinators: list[str]) -> None:
     """Sends each webhook until it is taken."""
-    while True:
+    for coordinator in itertools.cycle(coordinators):
         due, order, item = adyen.webhooks.get()
         time.sleep(max(due - time.monotonic(), 0))
-        for coordinator in itertools.cycle(coordinators):
-            try:
-                adyen_webhooks.handle(item, coordinator, order.alerts.append)
-                break
-            except (OSError, HTTPException):
-                time.sleep(0.1)
+        try:
+            adyen_webhooks.handle(item, coordinator, order.alerts.append)
+        except (OSError, HTTPException, adyen_webhooks.TooEarlyError):
+            adyen.send(order, item)
 
 
 class Handler(BaseHTTPRequestHandler):

@@ -1,5 +1,6 @@
 # Written for version 2 of the Orders and Payments APIs, with the header Prefer of services.toml.
-# The buyer has approved the order already. PayPal may refuse a repeat, so a refusal after a lost response is not believed.
+# The buyer has approved the order already. Name the saga after the order, so that no second saga works on it.
+# PayPal may refuse a repeat, so a refusal after a lost response is not believed.
 name: paypal-order
 inputs: {order: text, rate: text}
 steps:
@@ -10,11 +11,11 @@ steps:
       json: {}
       repeat-within: 5h
       # An order that may have taken money counts as done, so that it gets its undo. That includes an authorization which
-      # is CAPTURED, PARTIALLY_CAPTURED or VOIDED. PayPal then refuses the capture.
+      # is CAPTURED, PARTIALLY_CAPTURED or VOIDED. PayPal refuses a capture that would take far too much.
       done: [200, 201, 422]
       done-if: {status: [COMPLETED, SAVED]}
       refused-if:
-        - {details.0.issue: [INSTRUMENT_DECLINED, TRANSACTION_REFUSED, PAYER_CANNOT_PAY, ORDER_NOT_APPROVED]}
+        - {details.0.issue: [INSTRUMENT_DECLINED, TRANSACTION_REFUSED, PAYER_CANNOT_PAY, ORDER_NOT_APPROVED, ORDER_EXPIRED]}
         - {purchase_units.0.payments.authorizations.0.status: DENIED}
         - {status: [CREATED, APPROVED, PAYER_ACTION_REQUIRED, VOIDED]}
       # After another error, such as ORDER_ALREADY_AUTHORIZED, only the order shows whether the buyer has paid.
@@ -36,11 +37,13 @@ steps:
           - {captures.0.status: [REFUNDED, DECLINED, FAILED]}
         refused-if:
           - {captures.0.status: [COMPLETED, PARTIALLY_REFUNDED]}
-          - {captures.1: "*"}
+          - {captures.1.status: [COMPLETED, PARTIALLY_REFUNDED]}
+          - {captures.2: "*"}
           - {authorizations.0.status: [CREATED, PARTIALLY_CAPTURED]}
         pending-if:
           - {authorizations.0.status: PENDING}
           - {captures.0.status: PENDING}
+          - {captures.1.status: PENDING}
           - {refunds.0.status: PENDING}
   - name: capture
     do:

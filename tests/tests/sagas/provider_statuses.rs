@@ -303,6 +303,27 @@ async fn no_change_from_outside_keeps_money() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_second_capture_at_paypal_is_found_behind_a_declined_one() -> Result<()> {
+    let end = Stuck("captures.1.status is COMPLETED", RefundAndRetry);
+    let mut case = Case::new("paypal", "cancel", "before", &["capture"], Some(end));
+    case.plan["statuses"]["capture"] = json!(["DECLINED"]);
+    Rig::new().await?.run(&[case]).await
+}
+
+#[tokio::test]
+async fn g17_a_failure_that_adyen_reports_within_a_grace_period_is_not_lost() -> Result<()> {
+    let rig = Rig::new().await?;
+    let file = rig.cluster.directory().join("adyen.yaml");
+    std::fs::write(
+        &file,
+        std::fs::read_to_string(&file)?.replace("grace: 100ms", "grace: 3s"),
+    )?;
+    let mut case = Case::new("adyen", "capture", "statuses", &["500"], Some(Unpaid));
+    case.id += "-expired";
+    rig.run(&[case]).await
+}
+
+#[tokio::test]
 async fn a_late_failure_at_adyen_alerts_a_person_and_leaves_the_saga_as_it_ended() -> Result<()> {
     let rig = Rig::new().await?;
     for (request, event, state) in [

@@ -22,6 +22,10 @@ WEBHOOK_DELAY_S = 0.3
 webhooks: Queue[tuple[float, Order, Json]] = Queue()
 
 
+def send(order: Order, item: Json) -> None:
+    webhooks.put((time.monotonic() + WEBHOOK_DELAY_S, order, item))
+
+
 def error(message: str) -> Json:
     return {"errorType": "validation", "message": message}
 
@@ -37,8 +41,7 @@ class Payment:
     def report(self, event: str, reason: str, reference: str = "") -> None:
         """Sends a webhook, which is a failure if it has a reason."""
         item = {"eventCode": event, "merchantReference": reference or self.reference, "pspReference": self.id}
-        item |= {"success": "false" if reason else "true", "reason": reason}
-        webhooks.put((time.monotonic() + WEBHOOK_DELAY_S, self.order, item))
+        send(self.order, item | {"success": "false" if reason else "true", "reason": reason})
 
     def authorise(self, statuses: list[str]) -> Answer:
         if share := AUTHORISED.get(statuses[-1]):

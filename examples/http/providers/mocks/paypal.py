@@ -53,7 +53,8 @@ class Authorization:
             "PARTIALLY_CAPTURED": "MAX_CAPTURE_AMOUNT_EXCEEDED",
             "VOIDED": "AUTHORIZATION_VOIDED",
         }
-        if issue := issues.get(self.course.status, "AUTHORIZATION_DENIED"):
+        is_pending = any(one.status == "PENDING" for one in self.captures)
+        if issue := issues.get("CAPTURED" if is_pending else self.course.status, "AUTHORIZATION_DENIED"):
             return 422, error(issue)
         return 201, self.add_capture(statuses, share).shown()
 
@@ -106,7 +107,8 @@ def answer(method: str, path: list[str], body: Json) -> Answer:
             return authorize(name)
         case "GET", "v2", "checkout", "orders", name:
             if isinstance(found := order_named(name).payment, Authorization):
-                found.course.advance()
+                for course in [found.course, *found.captures]:
+                    course.advance()
             return 200, shown(name)
         case "POST", "v2", "payments", "authorizations", name, "capture":
             payment = authorizations[name]
