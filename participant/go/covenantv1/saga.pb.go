@@ -773,7 +773,7 @@ func (x *StepBranch) GetAppendResult() string {
 
 // Work for a service that cannot prepare (action.proto), or a request to an HTTP service that the coordinator's
 // configuration names. The operation of a request is the text "covenant-http/1 ", a JSON object such as
-// {"method":"POST","path":"/charges"}, a line feed, and the body. docs/guides/http-steps.md describes it.
+// {"method":"POST","path":"/charges"}, a line feed, and the body. docs/reference/http-steps.md describes it.
 type StepAction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name under which the service joins; it has the same form as a participant's name.

@@ -19,7 +19,7 @@ const MAX_SERVICES: usize = 256;
 const DEFAULT_MAX_REQUESTS: usize = 64;
 const MAX_REQUESTS: usize = 1_024;
 
-/// The settings of one HTTP service. docs/guides/http-steps.md describes the keys.
+/// The settings of one HTTP service. docs/reference/http-steps.md describes the keys.
 #[derive(Clone, Default, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]

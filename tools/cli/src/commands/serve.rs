@@ -59,7 +59,7 @@ pub(crate) struct Args {
     /// COVENANT_DATABASES, with white space between the databases.
     #[arg(long = "database", value_name = "NAME=URL")]
     databases: Vec<String>,
-    /// A TOML file that names the HTTP services which sagas may call (docs/guides/http-steps.md). Give standbys the
+    /// A TOML file that names the HTTP services which sagas may call (docs/reference/http-steps.md). Give standbys the
     /// same file.
     #[arg(long, value_name = "FILE", env = "COVENANT_HTTP_SERVICES")]
     http_services: Option<std::path::PathBuf>,
