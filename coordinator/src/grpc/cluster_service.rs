@@ -24,14 +24,12 @@ use crate::refusal;
 /// How long the receiver of a replica's copy may stall.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) struct ClusterApi {
-    pub(super) handle: Handle,
-}
+pub(super) struct ClusterApi(pub(super) Handle);
 
 impl ClusterApi {
     fn member(&self) -> Result<Arc<Member>, Status> {
         let why = "this coordinator keeps its log in a directory; a cluster needs `covenant serve --log etcd://HOST:PORT`";
-        self.handle
+        self.0
             .member
             .clone()
             .ok_or_else(|| refusal::new(Code::FailedPrecondition, "NO_CLUSTER", why))
@@ -72,7 +70,7 @@ impl ClusterService for ClusterApi {
         };
         let (address, entry) = (successor.address.clone(), entry.encode());
         if !request.validate_only {
-            self.handle
+            self.0
                 .call(|driver: &mut Driver| driver.hand_over(address, entry))
                 .await?;
         }

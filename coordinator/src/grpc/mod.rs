@@ -89,6 +89,7 @@ pub(crate) async fn serve(
     let participants = participants(&config, handle.clone());
     let agents = AgentServiceServer::new(agent_service::AgentApi(handle.clone()));
     let admission = AdmissionServiceServer::new(databases::admission_service::AdmissionApi(handle.clone()));
+    let cluster = ClusterServiceServer::new(cluster_service::ClusterApi(handle.clone()));
     let locks = LockServiceServer::new(lock_service::LockApi(handle.clone()));
     let inventory = InventoryServiceServer::new(inventory_service::InventoryApi(handle.clone()));
     let unread = Unread::new(MAX_UNREAD_PAGE_BYTES);
@@ -126,9 +127,7 @@ pub(crate) async fn serve(
         .max_concurrent_streams(Some(MAX_CONCURRENT_STREAMS))
         .add_service(health.max_decoding_message_size(MAX_HEALTH_REQUEST_BYTES))
         .add_service(backups)
-        .add_service(ClusterServiceServer::new(cluster_service::ClusterApi {
-            handle: handle.clone(),
-        }))
+        .add_service(cluster)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?)
         .add_service(transactions)
