@@ -42,7 +42,14 @@ pub(super) fn failure(database: &str, error: tokio_postgres::Error) -> Error {
 pub(super) fn own_failure(database: &str, error: tokio_postgres::Error) -> Error {
     let message = describe(&error);
     let hint = error.as_db_error().and_then(DbError::hint).unwrap_or_default();
+    let of_agent = (error.as_db_error()).filter(|error| error.schema() == Some("covenant_agent"));
     match code(&error) {
+        // The proof's INSERT gives NULL where a check fails.
+        Some("23502") if of_agent.and_then(DbError::column) == Some("deadline") => {
+            ended_by_application(database)
+        }
+        Some("23502") if of_agent.is_some() => Error::other_database(database),
+        Some("42P01") if message.contains("covenant_agent.") => Error::other_database(database),
         Some("CV002") => ended_by_application(database),
         Some("42704") if message.contains(ENDED) => ended_by_application(database),
         // COMMIT AND CHAIN leaves the connection in a new transaction, which lacks a child's savepoint.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio_postgres::SimpleQueryMessage;
 
+use super::own::Own;
 use crate::session::Plan;
 
 /// The longest timeout that PostgreSQL accepts, in milliseconds.
@@ -40,29 +41,22 @@ impl Limits {
         }
     }
 
-    pub(super) fn of_lock(timeout: Duration) -> Self {
-        Self {
-            timeouts: vec![("lock_timeout", millis(timeout))],
-            label: None,
-        }
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.timeouts.is_empty()
     }
 
     /// One statement that sets everything. It takes the transaction's snapshot, and so fixes the isolation level.
-    pub(super) fn select(&self) -> String {
-        let lower = self.timeouts.iter().map(|(name, value)| {
-            format!(
-                "CASE WHEN current_setting('{name}')::interval NOT BETWEEN '1ms' AND '{value}ms' THEN set_config('{name}', '{value}', true) END"
-            )
-        });
-        let label = self
-            .label
-            .iter()
-            .map(|label| format!("set_config('application_name', '{label}', true)"));
-        format!("SELECT {}; ", Vec::from_iter(lower.chain(label)).join(", "))
+    pub(super) fn select(&self) -> Own {
+        let (mut columns, mut values) = (Vec::new(), Vec::new());
+        for (name, value) in &self.timeouts {
+            values.push(format!("{value}ms"));
+            columns.push(lower(name, &format!("current_setting('{name}')"), values.len()));
+        }
+        if let Some(label) = &self.label {
+            values.push(label.clone());
+            columns.push(format!("set_config('application_name', ${}, true)", values.len()));
+        }
+        Own::Query(format!("SELECT {}", columns.join(", ")).into(), values)
     }
 
     /// Statements that take no snapshot. They show each timeout and set it, so [`Self::corrections`] must follow.
@@ -87,6 +81,20 @@ impl Limits {
         };
         self.timeouts.iter().zip(own).filter_map(correct).collect()
     }
+}
+
+/// Saves the lock timeout in `covenant.lock_timeout`, and lowers it.
+pub(super) fn for_claim(wait: Duration) -> Own {
+    let saved = "set_config('covenant.lock_timeout', current_setting('lock_timeout'), true)";
+    let sql = format!("SELECT {}", lower("lock_timeout", saved, 1));
+    Own::Query(sql.into(), vec![format!("{}ms", millis(wait))])
+}
+
+/// Sets a timeout to the parameter with this number, if its value `now` is longer or 0.
+fn lower(name: &str, now: &str, at: usize) -> String {
+    format!(
+        "CASE WHEN {now}::interval NOT BETWEEN '1ms' AND ${at}::interval THEN set_config('{name}', ${at}, true) END"
+    )
 }
 
 fn millis(timeout: Duration) -> u128 {

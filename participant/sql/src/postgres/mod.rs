@@ -2,8 +2,10 @@
 
 mod errors;
 mod limits;
+mod own;
 mod session;
 mod source;
+mod statements;
 
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Row, SimpleQueryMessage, Statement};
@@ -77,7 +79,8 @@ impl Postgres {
     }
 
     /// Prepares a statement, or takes it from this connection's cache. It is valid only on this connection. Through PgBouncer
-    /// this needs `max_prepared_statements`.
+    /// this needs `max_prepared_statements`. On a connection with cached statements the library prepares its own too, which
+    /// makes every transaction cheaper.
     pub async fn prepare_cached(&self, sql: &str) -> Result<Statement, Error> {
         let text = &Text::default();
         statement!(self.0, text, |session: PostgresSession| session

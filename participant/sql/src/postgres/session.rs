@@ -7,31 +7,22 @@ use std::time::Duration;
 
 use covenant_agent::xa::XaId;
 use deadpool_postgres::Object;
-use futures_util::future::{BoxFuture, FutureExt, join};
+use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::timeout;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{NoTls, Row, SimpleQueryMessage, SimpleQueryRow, Statement};
 
 use super::errors::{ENDED, code, describe, ended_by_application, failure, is_refusal, own_failure};
-use super::limits::Limits;
+use super::limits::{self, Limits};
+use super::own::{self, Own};
 use super::source::Source;
+use super::statements::{self, AFTER_CLAIM, BEGIN, OPEN};
 use crate::Error;
 use crate::session::{Harm, Plan, Pool, ROLLBACK_WAIT, Session, Vote};
 use crate::text::Text;
 
 /// Statements that take a snapshot, so that a SELECT of the library before them changes nothing.
 const QUERIES: [&str; 6] = ["SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "WITH"];
-
-/// The value of `covenant.branch` until the branch gets its name. It is constant, because `pg_stat_statements` may keep an entry
-/// for each text of a SET.
-const OPEN: &str = "open";
-
-/// Whether a branch that changed no row has written to a foreign table, holds locks, and is on a standby. One that has changed
-/// a row is spared the reading of `pg_locks`.
-const HOLDS: &str = "SELECT bool_or(l.mode = 'RowExclusiveLock' AND f.ftrelid IS NOT NULL), \
-    bool_or(l.locktype = 'advisory' OR (l.locktype = 'relation' AND l.mode <> 'AccessShareLock')), pg_is_in_recovery() \
-    FROM pg_locks l LEFT JOIN pg_foreign_table f ON f.ftrelid = l.relation \
-    WHERE l.pid = pg_backend_pid() AND pg_current_xact_id_if_assigned() IS NULL";
 
 type Params<'a> = &'a [&'a (dyn ToSql + Sync)];
 
@@ -59,6 +50,7 @@ impl Pool for deadpool_postgres::Pool {
                 limited: Limited::No,
                 has_written: false,
                 has_snapshot: false,
+                last_writer: None,
             };
             Ok(Box::new(session) as Box<dyn Session>)
         })
@@ -88,6 +80,8 @@ pub(super) struct PostgresSession {
     limited: Limited,
     has_written: bool,
     has_snapshot: bool,
+    /// The last statement from `prepare_cached` that returns the rows which it changes.
+    last_writer: Option<Statement>,
 }
 
 /// Whether the branch has the label and the timeouts of its plan.
@@ -108,7 +102,8 @@ impl PostgresSession {
     ) -> Result<u64, Error> {
         let statement = self.ready(source, text).await?;
         let result = self.client().execute(&statement, params).await;
-        self.ran(result, |rows| *rows > 0 && source.writes(text))
+        let writes = self.writes(source, text);
+        self.ran(result, |rows| *rows > 0 && writes)
     }
 
     pub(super) async fn query(
@@ -119,7 +114,8 @@ impl PostgresSession {
     ) -> Result<Vec<Row>, Error> {
         let statement = self.ready(source, text).await?;
         let result = self.client().query(&statement, params).await;
-        self.ran(result, |rows| !rows.is_empty() && source.writes(text))
+        let writes = self.writes(source, text);
+        self.ran(result, |rows| !rows.is_empty() && writes)
     }
 
     pub(super) async fn query_one(
@@ -130,7 +126,8 @@ impl PostgresSession {
     ) -> Result<Row, Error> {
         let statement = self.ready(source, text).await?;
         let result = self.client().query_one(&statement, params).await;
-        self.ran(result, |_| source.writes(text))
+        let writes = self.writes(source, text);
+        self.ran(result, |_| writes)
     }
 
     pub(super) async fn query_opt(
@@ -141,13 +138,19 @@ impl PostgresSession {
     ) -> Result<Option<Row>, Error> {
         let statement = self.ready(source, text).await?;
         let result = self.client().query_opt(&statement, params).await;
-        self.ran(result, |row| row.is_some() && source.writes(text))
+        let writes = self.writes(source, text);
+        self.ran(result, |row| row.is_some() && writes)
     }
 
     pub(super) async fn prepare_cached(&mut self, sql: &str) -> Result<Statement, Error> {
-        let opening = self.before(&Source::Text(sql).text()).await?;
-        let (opened, statement) = join(self.send(&opening), self.client().prepare_cached(sql)).await;
-        self.ran(opened.and(statement), |_| false)
+        let (source, text) = (Source::Text(sql), &Source::Text(sql).text());
+        let (opening, client) = (self.before(text).await?, self.client());
+        let result = own::send_with(client, &opening, client.prepare_cached(sql)).await;
+        let (_, statement) = self.ran(result, |_| false)?;
+        if source.writes(text) && !statement.columns().is_empty() {
+            self.last_writer = Some(statement.clone());
+        }
+        Ok(statement)
     }
 
     pub(super) async fn simple_query(
@@ -155,7 +158,7 @@ impl PostgresSession {
         sql: &str,
         text: &Text<'_>,
     ) -> Result<Vec<SimpleQueryMessage>, Error> {
-        let opening = self.before(text).await?;
+        let opening = own::text(&self.before(text).await?);
         // Without standard_conforming_strings, a backslash can hide a COMMIT from the library.
         let is_unsure = sql.contains('\\') && sql.trim_end().trim_end_matches(';').contains(';');
         let closing = if is_unsure { "\n;SHOW covenant.branch" } else { "" };
@@ -198,12 +201,16 @@ impl PostgresSession {
             .expect("a session has its connection until it is dropped")
     }
 
-    /// The statements that open the branch, which the caller must send; empty if it is open.
-    fn begin(&mut self) -> String {
-        if std::mem::replace(&mut self.is_open, true) {
-            return String::new();
-        }
-        format!("BEGIN; SET LOCAL covenant.branch = '{OPEN}'; ")
+    fn writes(&self, source: Source<'_>, text: &Text<'_>) -> bool {
+        // Only the clones of a statement share its columns.
+        let is_last = matches!((source, &self.last_writer),
+            (Source::Prepared(one), Some(last)) if std::ptr::eq(one.columns(), last.columns()));
+        is_last || source.writes(text)
+    }
+
+    /// The statements that open the branch, which the caller must send; none if it is open.
+    fn begin(&mut self) -> Vec<Own> {
+        Vec::from_iter((!std::mem::replace(&mut self.is_open, true)).then_some(BEGIN))
     }
 
     /// The limits that the branch still lacks, which the caller must send.
@@ -220,28 +227,32 @@ impl PostgresSession {
     }
 
     /// What must be sent before a statement that takes a snapshot.
-    fn opening(&mut self) -> String {
+    fn opening(&mut self) -> Vec<Own> {
         self.has_snapshot = true;
-        let limits = self.lacking().map(|limits| limits.select());
-        self.begin() + &limits.unwrap_or_default()
+        let (limits, mut opening) = (self.lacking(), self.begin());
+        opening.extend(limits.map(|limits| limits.select()));
+        opening
     }
 
-    /// Gives the branch its limits in a round trip of its own, so that the application can still choose its isolation level.
+    /// Gives the branch its limits, so that the application can still choose its isolation level if it could before.
     async fn limit(&mut self) -> Result<(), tokio_postgres::Error> {
+        // A branch with a snapshot is open, so nothing needs to wait for the answer.
         if self.has_snapshot {
-            let sql = self.opening();
-            return self.send(&sql).await;
+            return match self.lacking() {
+                Some(limits) => limits.select().send_ahead(self.client()).await,
+                None => Ok(()),
+            };
         }
         let Some(limits) = self.lacking() else {
             return Ok(());
         };
-        let sql = self.begin() + &limits.show_and_set();
+        let sql = own::text(&self.begin()) + &limits.show_and_set();
         let answer = self.client().simple_query(&sql).await?;
         self.send(&limits.corrections(&answer)).await
     }
 
     /// What must be sent before this text of the application, unless the text is refused.
-    async fn before(&mut self, text: &Text<'_>) -> Result<String, Error> {
+    async fn before(&mut self, text: &Text<'_>) -> Result<Vec<Own>, Error> {
         if let Some(word) = text.ends {
             let message = format!(
                 "{word} would end the transaction in one database, and was not sent; use `Transaction::commit` or `Transaction::rollback`"
@@ -275,8 +286,8 @@ impl PostgresSession {
                 Source::Prepared(statement) => Ok(statement.clone()),
             }
         };
-        let (opened, statement) = join(self.send(&opening), parse).await;
-        self.ran(opened.and(statement), |_| false)
+        let result = own::send_with(self.client(), &opening, parse).await;
+        Ok(self.ran(result, |_| false)?.1)
     }
 
     fn ran<T>(
@@ -289,43 +300,52 @@ impl PostgresSession {
         Ok(value)
     }
 
-    /// Gives the branch its name, unless the application has ended the transaction, and lets `prove` check that.
-    fn prove(&mut self, mode: &str) -> String {
-        let (opening, plan) = (self.opening(), &self.plan);
-        let (id, identity) = (&plan.id, plan.identity.unwrap_or_default());
-        format!(
-            "{opening}SELECT set_config('covenant.branch', '{id}', true) WHERE current_setting('covenant.branch', true) = '{OPEN}'; \
-             SELECT covenant_agent.prove('{id}', '{identity:032x}', '{mode}')"
-        )
-    }
-
     /// Returns whether the branch is prepared. One that is not may still be open.
     async fn try_prepare(&mut self, always: bool) -> Result<bool, tokio_postgres::Error> {
-        let gid = self.plan.id.for_postgres();
-        let mut sql = String::new();
-        if always || self.has_written {
-            sql = self.prove("always");
-        } else {
-            let ask = format!("{}; {HOLDS}", self.prove("if written"));
-            let answer = self.client().simple_query(&ask).await?;
-            let mut last = rows(&answer).rev();
-            let (holds, proved) = (last.next(), last.next());
-            let is_true = |row: Option<&SimpleQueryRow>, column: usize| {
-                row.and_then(|row| row.get(column)) == Some("t")
-            };
-            let [wrote_elsewhere, holds_locks, is_standby] = [0, 1, 2].map(|column| is_true(holds, column));
-            if wrote_elsewhere || holds_locks && !self.plan.is_root {
-                sql = self.prove("always");
-            } else if !is_true(proved, 0) {
+        let (gid, mut all) = (self.plan.id.for_postgres(), self.opening());
+        let mut needs_proof = always || self.has_written;
+        if !needs_proof {
+            all.push(statements::proof_if_written(&self.plan));
+            let answer = own::send(self.client(), &std::mem::take(&mut all)).await?;
+            let is_true = |column| answer.get(column).and_then(Option::as_deref) == Some("true");
+            let [has_proof, wrote_elsewhere, holds_locks, is_standby] = [0, 1, 2, 3].map(is_true);
+            needs_proof = wrote_elsewhere || holds_locks && !self.plan.is_root;
+            if !needs_proof && !has_proof {
                 if !self.plan.is_root {
                     self.end_reader(&gid, is_standby).await?;
                 }
                 return Ok(false);
             }
         }
-        self.send(&format!("{sql}; PREPARE TRANSACTION '{gid}'")).await?;
+        all.extend(needs_proof.then(|| statements::proof(&self.plan, own::are_prepared(self.client()))));
+        // After a failed proof, this only rolls back.
+        all.push(Own::Command(format!("PREPARE TRANSACTION '{gid}'").into()));
+        own::send(self.client(), &all).await?;
         self.is_open = false;
         Ok(true)
+    }
+
+    async fn try_claim(
+        &mut self,
+        key: &str,
+        wait: Duration,
+    ) -> Result<Option<String>, tokio_postgres::Error> {
+        let mut all = self.opening();
+        all.push(limits::for_claim(wait));
+        if own::are_prepared(self.client()) {
+            all.push(statements::claim_if_free(&self.plan, key));
+            if !own::send(self.client(), &std::mem::take(&mut all))
+                .await?
+                .is_empty()
+            {
+                return Ok(None);
+            }
+        }
+        let (before, claim) = (own::text(&all), statements::claim(&self.plan, key));
+        let sql = format!("{before}{claim}; SELECT {AFTER_CLAIM}");
+        let answer = self.client().simple_query(&sql).await?;
+        let earlier = rows(&answer).nth_back(1).and_then(|row| row.get(0));
+        Ok(earlier.map(str::to_owned))
     }
 
     /// A called service never learns the outcome. Only PREPARE TRANSACTION tells whether the rollback loses a notification.
@@ -387,42 +407,20 @@ impl Session for PostgresSession {
 
     fn claim<'a>(&'a mut self, key: &'a str, wait: Duration) -> BoxFuture<'a, Result<Option<String>, Error>> {
         Box::pin(async move {
-            let (opening, id, lower) = (
-                self.opening(),
-                self.plan.transaction_id(),
-                Limits::of_lock(wait).select(),
-            );
-            let stored = || "(SELECT identity FROM covenant_agent.identity)".to_owned();
-            let identity = self
-                .plan
-                .identity
-                .map_or_else(stored, |identity| format!("'{identity:032x}'"));
-            let sql = format!(
-                "{opening}SELECT set_config('covenant.lock_timeout', current_setting('lock_timeout'), true); {lower}\
-                 SELECT covenant_agent.claim(convert_from(decode('{key}', 'hex'), 'UTF8'), '{id}', {identity}); \
-                 SELECT set_config('lock_timeout', current_setting('covenant.lock_timeout'), true)"
-            );
-            let answer = self.client().simple_query(&sql).await;
-            let answer = answer.map_err(|error| match code(&error) {
-                Some("42P01") => Error::other_database(&self.plan.database),
-                _ => own_failure(&self.plan.database, error),
-            })?;
+            let earlier = self.try_claim(key, wait).await;
             self.has_written = true;
-            Ok(rows(&answer)
-                .nth_back(1)
-                .and_then(|row| row.get(0))
-                .map(str::to_owned))
+            earlier.map_err(|error| own_failure(&self.plan.database, error))
         })
     }
 
     fn control<'a>(&'a mut self, sql: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             // A savepoint waits for no lock, so the limits can travel with the statement after it.
-            let sql = match sql.starts_with("SAVEPOINT") {
-                true => self.begin() + sql,
-                false => self.before(&Source::Text(sql).text()).await? + sql,
+            let opening = match sql.starts_with("SAVEPOINT") {
+                true => self.begin(),
+                false => self.before(&Source::Text(sql).text()).await?,
             };
-            self.send(&sql)
+            self.send(&(own::text(&opening) + sql))
                 .await
                 .map_err(|error| own_failure(&self.plan.database, error))
         })
