@@ -20,8 +20,8 @@ use crate::session::{Harm, Plan, Pool, Session, Vote};
 use crate::text::Text;
 use crate::wire::Stamp;
 
-const SAVE: &str = "SET @covenant_lock = @@SESSION.innodb_lock_wait_timeout, @covenant_table = @@SESSION.lock_wait_timeout, \
-    @covenant_wait = @@SESSION.wait_timeout; ";
+const SAVE: &str = "@covenant_lock = @@SESSION.innodb_lock_wait_timeout, @covenant_table = @@SESSION.lock_wait_timeout, \
+    @covenant_wait = @@SESSION.wait_timeout, ";
 const RESTORE: &str = "; SET SESSION innodb_lock_wait_timeout = @covenant_lock, SESSION lock_wait_timeout = @covenant_table, \
     SESSION wait_timeout = @covenant_wait";
 
@@ -194,7 +194,7 @@ impl MySqlSession {
         } else {
             SAVE
         };
-        format!("{save}SET {}; ", Vec::from_iter(lower).join(", "))
+        format!("SET {save}{}; ", Vec::from_iter(lower).join(", "))
     }
 
     fn restore(&self) -> &'static str {
