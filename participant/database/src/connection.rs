@@ -16,6 +16,16 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long it waits for the write that tests the database.
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// The columns of an agent's row of marks.
+pub(crate) const START: &str =
+    "incarnation, bits, log_position, low_counter, low_seq, promised_counter, promised_seq";
+
+/// For each branch, whether it is prepared and, if so, whether this login may finish it.
+pub(crate) type Listed = Vec<Option<bool>>;
+
+/// The four numbers of an agent's marks, and the ids of proofs, from one snapshot.
+pub(crate) type Proofs = ([u64; 4], Vec<String>);
+
 /// The address of a database.
 pub struct Database {
     kind: Kind,
@@ -106,7 +116,7 @@ impl Connection {
         }
     }
 
-    /// Whether the last [`Connection::find_prepared`] found a branch in a PostgreSQL server with synchronous standbys.
+    /// Whether the last [`Connection::look`] found a PostgreSQL server with synchronous standbys.
     pub(crate) fn has_standbys(&self) -> bool {
         matches!(self, Self::Postgres(connection) if connection.has_standbys)
     }
@@ -196,11 +206,43 @@ impl Connection {
         }
     }
 
-    /// Says for each branch whether it is prepared and, if so, whether this login may finish it.
-    pub(crate) async fn find_prepared(&mut self, ids: &[XaId]) -> Result<Vec<Option<bool>>, Error> {
+    pub(crate) async fn find_prepared(&mut self, ids: &[XaId]) -> Result<Listed, Error> {
         match self {
             Self::Postgres(connection) => in_time(connection.find_prepared(ids)).await,
             Self::MySql(connection) => in_time(mysql::find_prepared(connection, ids)).await,
+        }
+    }
+
+    /// Reads the [`START`] columns of an agent's row, and then finds these branches, in one round trip.
+    pub(crate) async fn look(
+        &mut self,
+        key: [&str; 2],
+        ids: &[XaId],
+    ) -> Result<(Option<Vec<String>>, Listed), Error> {
+        match self {
+            Self::Postgres(connection) => in_time(connection.look(key, ids)).await,
+            Self::MySql(connection) => in_time(mysql::look(connection, key, ids)).await,
+        }
+    }
+
+    /// Returns when PostgreSQL's synchronous standbys have everything that is visible now.
+    pub(crate) async fn wait_for_standbys(&mut self, key: [&str; 2]) -> Result<(), Error> {
+        match self {
+            Self::Postgres(connection) => in_time(connection.wait_for_standbys(key)).await,
+            Self::MySql(_) => Ok(()),
+        }
+    }
+
+    /// Commits a branch and reads the proofs, in one round trip. Returns whether the branch is certainly no longer prepared.
+    /// The proofs may be older than the commit, so only one that is there counts.
+    pub(crate) async fn commit_and_read(
+        &mut self,
+        key: [&str; 2],
+        id: &XaId,
+    ) -> Result<(bool, Option<Proofs>), Error> {
+        match self {
+            Self::Postgres(connection) => in_time(connection.commit_and_read(key, id)).await,
+            Self::MySql(connection) => in_time(mysql::commit_and_read(connection, key, id)).await,
         }
     }
 
@@ -217,12 +259,8 @@ impl Connection {
         }
     }
 
-    /// Reads the four numbers of an agent's marks and these branches' proofs, in one snapshot. It may return more proofs.
-    pub(crate) async fn proofs(
-        &mut self,
-        key: [&str; 2],
-        ids: &[XaId],
-    ) -> Result<([u64; 4], Vec<String>), Error> {
+    /// Reads an agent's marks and these branches' proofs. It may return more proofs.
+    pub(crate) async fn proofs(&mut self, key: [&str; 2], ids: &[XaId]) -> Result<Proofs, Error> {
         let deadlines = Vec::from_iter(ids.iter().map(|id| id.branch.deadline.cast_signed()));
         match self {
             Self::Postgres(connection) => in_time(connection.proofs(key, &deadlines)).await,

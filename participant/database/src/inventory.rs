@@ -62,7 +62,7 @@ impl Sources<Error> for Servers<'_> {
 
     async fn has_any_proof(&mut self, log: Lineage) -> Result<bool, Error> {
         let latest = self.now + MAX_DURATION_MS;
-        let all = self.tables.overdue_proofs(self.connection, latest).await?;
+        let all = self.tables.overdue_proofs(self.connection, 0..latest).await?;
         Ok(all.iter().any(|branch| branch.log == log))
     }
 

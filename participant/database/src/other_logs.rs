@@ -64,7 +64,7 @@ pub(crate) async fn report(
             Prepared::Branch(_) | Prepared::Other(_) => None,
         });
     let proven = tables
-        .overdue_proofs(connection, now + 2 * MAX_DURATION_MS)
+        .overdue_proofs(connection, 0..now + 2 * MAX_DURATION_MS)
         .await?;
     let mut logs = marks.clone();
     let places = marks.iter().enumerate();

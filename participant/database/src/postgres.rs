@@ -1,14 +1,14 @@
 //! Holds the agent's statements for PostgreSQL.
 
-use std::collections::HashMap;
-use std::sync::Arc;
+mod branches;
+
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use covenant_agent::xa::XaId;
 use covenant_postgres::sql::query;
 use covenant_postgres::{Check, Connector, Purpose, Schema};
 use tokio_postgres::SimpleQueryMessage;
-use tokio_postgres::error::SqlState;
 
 use crate::prepared::Prepared;
 use crate::{Checked, Error, Problem};
@@ -42,19 +42,10 @@ const RIGHTS_ON_WAITS: &str = "
         OR NOT EXISTS (SELECT FROM pg_roles WHERE pg_has_role(oid, 'MEMBER') AND NOT pg_has_role(oid, 'USAGE')),
         current_setting('track_activities')::bool";
 
-const FIND_PREPARED: &str = "
-    SELECT gid, CASE WHEN owner = current_user THEN true ELSE coalesce(pg_has_role(session_user, owner,
-        CASE WHEN current_setting('server_version_num')::int4 < 160000 THEN 'MEMBER' ELSE 'SET' END), false) END,
-        current_setting('synchronous_standby_names') <> ''
-    FROM pg_prepared_xacts WHERE database = current_database() AND gid = ANY($1)";
-
-const PROOFS: &str = "
-    SELECT (SELECT ARRAY[low_counter, low_seq, promised_counter, promised_seq] FROM covenant_agent.mark WHERE tag = $1 AND log = $2),
-        ARRAY(SELECT xa_id FROM covenant_agent.proof WHERE deadline = ANY($3))";
-
 pub(crate) struct Server {
     connector: Connector,
     check: Arc<Check>,
+    place_of_marks: Arc<Mutex<Option<String>>>,
 }
 
 impl Server {
@@ -72,6 +63,7 @@ impl Server {
         Ok(Self {
             connector: Connector::new(url).map_err(unusable)?,
             check: Check::new(Purpose::Agent).into(),
+            place_of_marks: Arc::default(),
         })
     }
 
@@ -140,6 +132,8 @@ impl Server {
             check: self.check.clone(),
             cancelled_waits: (counter.load(Ordering::SeqCst), counter),
             has_standbys: false,
+            place_of_marks: self.place_of_marks.clone(),
+            preparer: Mutex::default(),
         }
     }
 }
@@ -150,6 +144,10 @@ pub(crate) struct Connection {
     /// How many waits for a standby had been cancelled when it was opened, and the counter of all connections.
     cancelled_waits: (u64, Arc<AtomicU64>),
     pub(crate) has_standbys: bool,
+    /// The `ctid` at which any connection last found the agent's row.
+    place_of_marks: Arc<Mutex<Option<String>>>,
+    /// The role that prepared the last branch, quoted, if the agent had to become it.
+    preparer: Mutex<Option<String>>,
 }
 
 impl Connection {
@@ -256,51 +254,6 @@ impl Connection {
         };
         let rows = query(&self.client, list, &[]).await?;
         Ok(rows.iter().map(|row| read(row.get(0))).collect())
-    }
-
-    pub(crate) async fn find_prepared(&mut self, ids: &[XaId]) -> Result<Vec<Option<bool>>, Error> {
-        let gids = Vec::from_iter(ids.iter().map(XaId::for_postgres));
-        let rows = query(&self.client, FIND_PREPARED, &[&gids]).await?;
-        self.has_standbys = rows.iter().any(|row| row.get(2));
-        let found: HashMap<&str, bool> = rows.iter().map(|row| (row.get(0), row.get(1))).collect();
-        Ok(gids.iter().map(|gid| found.get(&**gid).copied()).collect())
-    }
-
-    pub(crate) async fn finish(&self, verb: &str, id: &XaId) -> Result<bool, Error> {
-        let gid = id.for_postgres();
-        let statement = format!("{verb} PREPARED '{gid}'");
-        let mut result = self.client.batch_execute(&statement).await;
-        // A member of the preparing role must become that role first.
-        if result
-            .as_ref()
-            .is_err_and(|error| error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE))
-        {
-            let become_owner =
-                format!("SELECT set_config('role', owner, false) FROM pg_prepared_xacts WHERE gid = '{gid}'");
-            self.client.batch_execute(&become_owner).await?;
-            result = self.client.batch_execute(&statement).await;
-            let reset = self.client.batch_execute("RESET ROLE").await;
-            reset.map_err(|error| Error::Unavailable(Error::from(error).to_string()))?;
-        }
-        self.check_replicated()?;
-        let Err(error) = result else { return Ok(true) };
-        match error.code() {
-            // The branch is gone, or another session is finishing it.
-            Some(&SqlState::UNDEFINED_OBJECT | &SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE) => Ok(false),
-            _ => Err(error.into()),
-        }
-    }
-
-    pub(crate) async fn proofs(
-        &self,
-        [tag, log]: [&str; 2],
-        deadlines: &[i64],
-    ) -> Result<([u64; 4], Vec<String>), Error> {
-        let rows = query(&self.client, PROOFS, &[&tag, &log, &deadlines]).await?;
-        self.check_replicated()?;
-        let marks: Vec<i64> = rows[0].get::<_, Option<_>>(0).unwrap_or_default();
-        let marks = <[i64; 4]>::try_from(marks).unwrap_or_default();
-        Ok((marks.map(i64::cast_unsigned), rows[0].get(1)))
     }
 }
 

@@ -3,13 +3,14 @@
 //! Only numbers and hex digits are put into a statement: an agent's rows have its tag, not its name.
 
 use std::collections::HashSet;
+use std::ops::Range;
 
 use covenant_agent::xa::{Tag, XaId};
 use covenant_agent::{BranchId, Marks};
 use covenant_rules::{Floor, Incarnation, Lineage, Lsn, UnixMillis};
 
 use crate::Error;
-use crate::connection::Connection;
+use crate::connection::{Connection, Listed, START};
 
 /// The most proofs that one statement deletes.
 const DELETE_CHUNK: usize = 500;
@@ -30,6 +31,22 @@ pub(crate) struct Start {
     pub(crate) incarnation: Incarnation,
     pub(crate) position: Lsn,
     pub(crate) marks: Marks,
+}
+
+impl Start {
+    fn read(row: &[String], prefix: &str) -> Result<Self, Error> {
+        let numbers = Vec::from_iter(row.iter().filter_map(|value| value.parse::<u64>().ok()));
+        let Ok([counter, bits, position, stored @ ..]) = <[u64; 7]>::try_from(numbers) else {
+            return Err(Error::Stored(format!(
+                "the table {prefix}mark has the invalid row {row:?}; restore it from a backup"
+            )));
+        };
+        Ok(Self {
+            incarnation: Incarnation { counter, bits },
+            position,
+            marks: marks(stored),
+        })
+    }
 }
 
 fn marks([low_counter, low_seq, counter, seq]: [u64; 4]) -> Marks {
@@ -68,6 +85,10 @@ impl Tables {
         format!("tag = '{}' AND log = '{:032x}'", self.tag, self.log.0)
     }
 
+    fn key_values(self) -> [String; 2] {
+        [self.tag.to_string(), format!("{:032x}", self.log.0)]
+    }
+
     /// The tag of a second row, whose `log_position` is the time when the marks were last stored. A new column would keep
     /// older agents out, and a new table would not be replaced by an older dump.
     pub(crate) fn clock_tag(self) -> String {
@@ -76,22 +97,22 @@ impl Tables {
 
     pub(crate) async fn start(self, connection: &mut Connection) -> Result<Option<Start>, Error> {
         let (prefix, key) = (connection.prefix(), self.key());
-        let columns = "incarnation, bits, log_position, low_counter, low_seq, promised_counter, promised_seq";
         let rows = connection
-            .rows(&format!("SELECT {columns} FROM {prefix}mark WHERE {key}"))
+            .rows(&format!("SELECT {START} FROM {prefix}mark WHERE {key}"))
             .await?;
-        let Some(row) = rows.first() else { return Ok(None) };
-        let numbers = Vec::from_iter(row.iter().filter_map(|value| value.parse::<u64>().ok()));
-        let Ok([counter, bits, position, stored @ ..]) = <[u64; 7]>::try_from(numbers) else {
-            return Err(Error::Stored(format!(
-                "the table {prefix}mark has the invalid row {row:?}; restore it from a backup"
-            )));
-        };
-        Ok(Some(Start {
-            incarnation: Incarnation { counter, bits },
-            position,
-            marks: marks(stored),
-        }))
+        rows.first().map(|row| Start::read(row, prefix)).transpose()
+    }
+
+    /// Reads the row, and finds these branches among the prepared transactions.
+    pub(crate) async fn look(
+        self,
+        connection: &mut Connection,
+        branches: &[BranchId],
+    ) -> Result<(Option<Start>, Listed), Error> {
+        let [tag, log] = self.key_values();
+        let (row, listed) = connection.look([&tag, &log], &self.ids(branches)).await?;
+        let start = row.map(|row| Start::read(&row, connection.prefix()));
+        Ok((start.transpose()?, listed))
     }
 
     /// Reads the row, and fails unless it has this incarnation.
@@ -154,17 +175,9 @@ impl Tables {
         self.own_start(connection, own).await.map(drop)
     }
 
-    /// Returns when PostgreSQL's synchronous standbys have everything that is visible now. They get the log in order, so
-    /// it is enough that one write waits for them.
     pub(crate) async fn wait_for_standbys(self, connection: &mut Connection) -> Result<(), Error> {
-        if let Connection::Postgres(_) = connection {
-            let write = format!(
-                "UPDATE covenant_agent.mark SET bits = bits WHERE {} AND current_setting('synchronous_standby_names') <> ''",
-                self.key()
-            );
-            connection.rows(&write).await?;
-        }
-        Ok(())
+        let [tag, log] = self.key_values();
+        connection.wait_for_standbys([&tag, &log]).await
     }
 
     /// Keeps the row and its table as they are, until the open transaction ends.
@@ -216,17 +229,31 @@ impl Tables {
         connection: &mut Connection,
         branches: &[BranchId],
     ) -> Result<(Vec<bool>, Marks), Error> {
-        let (tag, log, ids) = (
-            self.tag.to_string(),
-            format!("{:032x}", self.log.0),
-            self.ids(branches),
-        );
+        let ([tag, log], ids) = (self.key_values(), self.ids(branches));
         let (stored, found) = connection.proofs([&tag, &log], &ids).await?;
         let found: HashSet<String> = found.into_iter().collect();
         Ok((
             ids.iter().map(|id| found.contains(&id.to_string())).collect(),
             marks(stored),
         ))
+    }
+
+    /// Commits a branch. Returns whether it is certainly no longer prepared, and the marks if its proof was read too.
+    pub(crate) async fn commit_and_read(
+        self,
+        connection: &mut Connection,
+        branch: BranchId,
+    ) -> Result<(bool, Option<Marks>), Error> {
+        let ([tag, log], id) = (
+            self.key_values(),
+            XaId {
+                branch,
+                tag: self.tag,
+            },
+        );
+        let (is_gone, proofs) = connection.commit_and_read([&tag, &log], &id).await?;
+        let proven = proofs.filter(|(_, found)| is_gone && found.contains(&id.to_string()));
+        Ok((is_gone, proven.map(|(stored, _)| marks(stored))))
     }
 
     /// Deletes proofs. The mark must be stored first, so that no snapshot lacks both a proof and the mark that explains it
@@ -242,15 +269,16 @@ impl Tables {
         Ok(())
     }
 
-    /// The proofs with this agent's tag whose deadline is before `now`, of any log.
+    /// The proofs with this agent's tag and one of these deadlines, of any log.
     pub(crate) async fn overdue_proofs(
         self,
         connection: &mut Connection,
-        now: UnixMillis,
+        Range { start, end }: Range<UnixMillis>,
     ) -> Result<Vec<BranchId>, Error> {
         let (prefix, tag) = (connection.prefix(), self.tag);
         let list = format!(
-            "SELECT xa_id FROM {prefix}proof WHERE deadline < {now} AND xa_id LIKE '%.{tag}.%' ORDER BY deadline DESC LIMIT {MAX_SCANNED_PROOFS}"
+            "SELECT xa_id FROM {prefix}proof WHERE deadline >= {start} AND deadline < {end} AND xa_id LIKE '%.{tag}.%' \
+             ORDER BY deadline DESC LIMIT {MAX_SCANNED_PROOFS}"
         );
         let rows = connection.rows(&list).await?;
         let ids = rows.iter().filter_map(|row| XaId::parse(&row[0]));

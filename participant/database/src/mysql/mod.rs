@@ -10,8 +10,9 @@ use std::collections::HashSet;
 
 use covenant_agent::xa::XaId;
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Value};
+use mysql_async::{Conn, Row, Value, from_row};
 
+use crate::connection::{Listed, Proofs, START};
 use crate::prepared::Prepared;
 use crate::{Error, Problem};
 pub(crate) use address::Address;
@@ -76,12 +77,25 @@ fn code(error: &mysql_async::Error) -> Option<u16> {
 }
 
 pub(crate) async fn rows(connection: &mut Conn, statement: &str) -> Result<Vec<Vec<String>>, Error> {
+    Ok(connection.query_map(statement, texts).await?)
+}
+
+fn texts(row: Row) -> Vec<String> {
     let text = |value: Option<&Value>| match value {
         Some(Value::Bytes(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
         _ => String::new(),
     };
-    let row = |row: mysql_async::Row| (0..row.len()).map(|at| text(row.as_ref(at))).collect();
-    Ok(connection.query_map(statement, row).await?)
+    (0..row.len()).map(|at| text(row.as_ref(at))).collect()
+}
+
+/// Runs this many statements in one round trip, and returns the rows of each.
+async fn each<const N: usize>(connection: &mut Conn, sql: [&str; N]) -> mysql_async::Result<[Vec<Row>; N]> {
+    let mut results = connection.query_iter(sql.join("; ")).await?;
+    let mut all = std::array::from_fn(|_| Vec::new());
+    for rows in &mut all {
+        *rows = results.collect().await?;
+    }
+    results.drop_result().await.map(|()| all)
 }
 
 pub(crate) async fn all_prepared(connection: &mut Conn) -> Result<Vec<Prepared>, Error> {
@@ -110,18 +124,46 @@ fn literal(bytes: &[u8]) -> String {
     }
 }
 
-/// Every login that may list the branches may also finish them.
-pub(crate) async fn find_prepared(connection: &mut Conn, ids: &[XaId]) -> Result<Vec<Option<bool>>, Error> {
-    let branch = |prepared| match prepared {
-        Prepared::Branch(id) => Some(id),
-        Prepared::Other(_) => None,
+/// Finds branches in the rows of `XA RECOVER`. Every login that may list them may also finish them.
+fn listed(recovered: Vec<Row>, ids: &[XaId]) -> Listed {
+    let branch = |row| {
+        let (format_id, gtrid_bytes, _, data): (i64, usize, usize, Vec<u8>) = from_row(row);
+        let (gtrid, bqual) = data.split_at_checked(gtrid_bytes)?;
+        XaId::from_parts(format_id, gtrid, bqual)
     };
-    let all: HashSet<XaId> = all_prepared(connection)
-        .await?
-        .into_iter()
-        .filter_map(branch)
-        .collect();
-    Ok(ids.iter().map(|id| all.contains(id).then_some(true)).collect())
+    let all: HashSet<XaId> = recovered.into_iter().filter_map(branch).collect();
+    ids.iter().map(|id| all.contains(id).then_some(true)).collect()
+}
+
+pub(crate) async fn find_prepared(connection: &mut Conn, ids: &[XaId]) -> Result<Listed, Error> {
+    Ok(listed(connection.query("XA RECOVER").await?, ids))
+}
+
+pub(crate) async fn look(
+    connection: &mut Conn,
+    [tag, log]: [&str; 2],
+    ids: &[XaId],
+) -> Result<(Option<Vec<String>>, Listed), Error> {
+    let start = format!("SELECT {START} FROM covenant_mark WHERE tag = '{tag}' AND log = '{log}'");
+    let [mut start, recovered] = each(connection, [&start, "XA RECOVER"]).await?;
+    Ok((start.pop().map(texts), listed(recovered, ids)))
+}
+
+pub(crate) async fn commit_and_read(
+    connection: &mut Conn,
+    key: [&str; 2],
+    id: &XaId,
+) -> Result<(bool, Option<Proofs>), Error> {
+    let commit = format!("XA COMMIT {}", id.for_mysql());
+    let read = read_proofs(key, &[id.branch.deadline.cast_signed()]);
+    match each(connection, [&commit, "XA RECOVER", &read]).await {
+        Ok([_, recovered, proofs]) => {
+            let is_gone = listed(recovered, std::slice::from_ref(id)) == [None];
+            Ok((is_gone, Some(proofs_in(proofs))))
+        }
+        Err(error) if matches!(code(&error), Some(XAER_NOTA | XA_RBROLLBACK)) => Ok((false, None)),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// It never says that the branch is gone, because MariaDB can answer OK and do nothing.
@@ -137,25 +179,29 @@ pub(crate) async fn finish(connection: &mut Conn, verb: &str, id: &XaId) -> Resu
 
 pub(crate) async fn proofs(
     connection: &mut Conn,
-    [tag, log]: [&str; 2],
+    key: [&str; 2],
     deadlines: &[i64],
-) -> Result<([u64; 4], Vec<String>), Error> {
+) -> Result<Proofs, Error> {
+    Ok(proofs_in(connection.query(read_proofs(key, deadlines)).await?))
+}
+
+fn read_proofs([tag, log]: [&str; 2], deadlines: &[i64]) -> String {
     let deadlines = Vec::from_iter(deadlines.iter().map(i64::to_string)).join(", ");
-    let read = format!(
+    format!(
         "SELECT NULL, low_counter, low_seq, promised_counter, promised_seq FROM covenant_mark WHERE tag = '{tag}' AND \
          log = '{log}' UNION ALL SELECT xa_id, 0, 0, 0, 0 FROM covenant_proof WHERE deadline IN ({deadlines})"
-    );
+    )
+}
+
+fn proofs_in(rows: Vec<Row>) -> Proofs {
     let (mut marks, mut found) = ([0; 4], Vec::new());
-    for (proof, a, b, c, d) in connection
-        .query::<(Option<Vec<u8>>, u64, u64, u64, u64), _>(read)
-        .await?
-    {
-        match proof {
-            Some(proof) => found.push(String::from_utf8_lossy(&proof).into_owned()),
-            None => marks = [a, b, c, d],
+    for row in rows {
+        match from_row::<(Option<Vec<u8>>, u64, u64, u64, u64)>(row) {
+            (Some(proof), ..) => found.push(String::from_utf8_lossy(&proof).into_owned()),
+            (None, a, b, c, d) => marks = [a, b, c, d],
         }
     }
-    Ok((marks, found))
+    (marks, found)
 }
 
 pub(crate) async fn test_write(connection: &mut Conn, name: &str) -> Result<(), Error> {

@@ -55,8 +55,8 @@ const MAX_ROUND: usize = 256;
 enum Done {
     /// The answers to these tasks, in order, and the lane that is free again.
     Answers(Option<Lane>, Vec<Task>, Result<Vec<Answer>, Error>),
-    /// The task's branches were finished, and are certainly no longer prepared.
-    Gone(Task),
+    /// Whether the task's branches are certainly no longer prepared, and perhaps their proofs, which were read after that.
+    Finished(Task, Result<(bool, Option<Answer>), Error>),
     Scanned(Result<Scan, Error>),
     Log(Result<Log, Error>),
     Sent(Result<(), Error>),
@@ -75,8 +75,10 @@ struct Session<'a> {
     lanes: [Queue; 3],
     /// The highest mark that a job wants promised.
     to_promise: Floor,
-    /// The task whose next look at the prepared transactions is not needed.
-    gone: Option<Task>,
+    /// How many tasks are finishing their branches.
+    finishing: usize,
+    /// The task whose next look at the prepared transactions is not needed, and the answer about its proofs.
+    gone: Option<(Task, Option<Answer>)>,
     /// The lists from PREPARE. An attempt has one operation, so its COMMIT record has the same list.
     lists: BTreeMap<Xid, Vec<BranchId>>,
     /// The attempts whose list is being fetched from their COMMIT record.
@@ -116,6 +118,7 @@ pub(crate) async fn run(
         running: FuturesUnordered::new(),
         lanes: Default::default(),
         to_promise: Floor::default(),
+        finishing: 0,
         gone: None,
         lists: BTreeMap::new(),
         fetching: BTreeSet::new(),
@@ -314,9 +317,12 @@ impl<'a> Session<'a> {
                     self.step(Event::Answer(task, answers.next().unwrap_or(Answer::Failed)));
                 }
             }
-            Done::Gone(task) => {
-                self.gone = Some(task.clone());
-                self.step(Event::Answer(task, Answer::Done));
+            Done::Finished(task, result) => {
+                self.finishing -= 1;
+                let result = self.tolerate(result)?;
+                let answer = result.as_ref().map_or(Answer::Failed, |_| Answer::Done);
+                self.gone = result.and_then(|(is_gone, proofs)| is_gone.then(|| (task.clone(), proofs)));
+                self.step(Event::Answer(task, answer));
                 self.gone = None;
             }
             // An agent that cannot sweep must not look healthy, so any failure ends the session.

@@ -27,7 +27,7 @@ pub(super) struct Pool {
 }
 
 struct State {
-    /// They are used in turn, so that a broken one is noticed soon.
+    /// The one that was used last is at the back.
     idle: VecDeque<Connection>,
     size: usize,
     waiting: usize,
@@ -53,8 +53,22 @@ impl Pool {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A future that is dropped loses its connection. That happens only when the session ends.
+    /// Lends the connection that was used last, because its server's process is still in the CPU's caches.
     pub(super) async fn with<T>(&self, work: impl AsyncFnOnce(&mut Connection) -> T) -> T {
+        self.lend(VecDeque::pop_back, work).await
+    }
+
+    /// Lends the one that has been idle longest, so that a broken connection is noticed.
+    pub(super) async fn with_oldest<T>(&self, work: impl AsyncFnOnce(&mut Connection) -> T) -> T {
+        self.lend(VecDeque::pop_front, work).await
+    }
+
+    /// A future that is dropped loses its connection. That happens only when the session ends.
+    async fn lend<T>(
+        &self,
+        pick: fn(&mut VecDeque<Connection>) -> Option<Connection>,
+        work: impl AsyncFnOnce(&mut Connection) -> T,
+    ) -> T {
         let _turn = match self.turns.try_acquire() {
             Ok(turn) => Some(turn),
             Err(_) => {
@@ -65,7 +79,7 @@ impl Pool {
                 turn.ok()
             }
         };
-        let mut connection = self.state().idle.pop_front().expect("each turn has a connection");
+        let mut connection = pick(&mut self.state().idle).expect("each turn has a connection");
         let result = work(&mut connection).await;
         self.state().idle.push_back(connection);
         result

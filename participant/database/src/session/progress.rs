@@ -51,13 +51,19 @@ impl Progress {
     }
 
     pub(super) async fn check_not_restored(&self, connection: &mut Connection) -> Result<(), Error> {
-        self.check_marks(connection).await?;
+        let stored = *self.stored();
+        self.check_marks(stored, self.tables.start(connection).await?)?;
         Error::unless_unchanged(tables::describe(connection).await?.1 == self.identity)
     }
 
-    pub(super) async fn check_marks(&self, connection: &mut Connection) -> Result<(), Error> {
-        let (position, mark) = *self.stored();
-        let start = self.tables.own_start(connection, self.incarnation).await?;
+    /// Compares the row with what was stored before it was read.
+    pub(super) fn check_marks(
+        &self,
+        (position, mark): (Lsn, Floor),
+        start: Option<Start>,
+    ) -> Result<(), Error> {
+        let start = start.filter(|start| start.incarnation == self.incarnation);
+        let start = start.ok_or(Error::Replaced)?;
         // The position rises even while a hazard holds the mark back.
         Error::unless_unchanged(start.position >= position && start.marks.low_water >= mark)
     }

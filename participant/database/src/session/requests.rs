@@ -1,9 +1,10 @@
 //! Starts the state machine's requests, and combines those that one statement can answer.
 //!
-//! Each request gets exactly one answer, from a snapshot that is newer than the request.
+//! Each request gets exactly one answer, from a snapshot that is newer than the request or, for the proof of a lone
+//! commit, newer than that commit.
 
-use covenant_agent::{Answer, Request, Task};
-use covenant_rules::Floor;
+use covenant_agent::{Answer, BranchId, Request, Task};
+use covenant_rules::{Decision, Floor};
 use futures_util::FutureExt;
 
 use super::work::Batch;
@@ -30,8 +31,7 @@ pub(super) struct Queue {
 impl Queue {
     /// The next batch, unless the lane is busy or empty. All its branches belong to one log.
     fn take(&mut self) -> Option<Batch> {
-        let log =
-            |(_, branches): &(Task, Vec<covenant_agent::BranchId>)| branches.first().map(|branch| branch.log);
+        let log = |(_, branches): &(Task, Vec<BranchId>)| branches.first().map(|branch| branch.log);
         let first = log(self.waiting.first().filter(|_| !self.is_busy)?);
         let count = self
             .waiting
@@ -52,12 +52,15 @@ impl Session<'_> {
             Done::Answers(None, vec![task], result.map(|answer| vec![answer]))
         };
         match request {
-            Request::ListPrepared(_) if self.gone.take().is_some_and(|gone| gone == task) => {
+            Request::ListPrepared(_) if self.gone.as_ref().is_some_and(|(gone, _)| *gone == task) => {
                 let (found, may_finish) = (Vec::new(), true);
                 return Some(Answer::Prepared { found, may_finish });
             }
             Request::ListPrepared(branches) => self.lanes[Lane::List as usize].waiting.push((task, branches)),
             Request::ReadProofs(_, branches) => {
+                if let Some((_, Some(proofs))) = self.gone.take_if(|(gone, _)| *gone == task) {
+                    return Some(proofs);
+                }
                 self.lanes[Lane::Proofs as usize].waiting.push((task, branches))
             }
             // The coordinator does not track acknowledgements of a former log's attempts.
@@ -68,12 +71,7 @@ impl Session<'_> {
                     .waiting
                     .push((task, Vec::new()));
             }
-            Request::Finish(decision, branches) => self.start(async move {
-                match work.finish(decision, &branches).await {
-                    Ok(true) => Done::Gone(task),
-                    other => one(task, other.map(|_| Answer::Done)),
-                }
-            }),
+            Request::Finish(decision, branches) => self.finish(task, decision, branches),
             Request::DeleteProofs(_, mark, branches) => {
                 self.start(
                     work.delete_proofs(self.progress(mark), branches)
@@ -92,6 +90,25 @@ impl Session<'_> {
             }
         }
         None
+    }
+
+    /// A commit that has no other to share a statement with reads its proof in the same round trip.
+    fn finish(&mut self, task: Task, decision: Decision, mut branches: Vec<BranchId>) {
+        let work = self.work;
+        let is_alone = self.finishing == 0 && self.lists.is_empty();
+        let lone = branches.len() == 1 && is_alone && decision == Decision::Commit;
+        let lone = branches.pop_if(|branch| lone && branch.log == work.tables.log);
+        self.finishing += 1;
+        self.start(async move {
+            let result = match lone {
+                Some(branch) => work.commit_and_read(branch).await,
+                None => work
+                    .finish(decision, &branches)
+                    .await
+                    .map(|is_gone| (is_gone, None)),
+            };
+            Done::Finished(task, result)
+        });
     }
 
     /// Starts the next statement of each lane that is free.

@@ -1,6 +1,9 @@
 //! Plans each sweep's statements, and gives their results to the state machine and to the report.
 //!
 //! A sweep always lists the prepared branches, even when it leaves out everything else.
+//!
+//! Deleted proofs stay in their table for as long as a query holds back vacuum, or InnoDB's purge. So only the first sweep
+//! reads all overdue proofs. Later ones read those that have become overdue, and look for the few others by their keys.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +20,10 @@ use crate::report::Survey;
 /// One sweep in so many also checks the database's settings, and reads the proofs however many there are.
 const SWEEPS_PER_THOROUGH_ONE: u64 = 10;
 
-/// More overdue proofs than this are too many to read every second. They pile up while a hazard is not forgotten.
+/// How far a thorough sweep looks back. A branch may be prepared after its deadline, and committed before a sweep lists it.
+const LOOK_BACK_MS: u64 = 60_000;
+
+/// More unexplained proofs than this are too many to read every second. They pile up while a hazard is not forgotten.
 const MANY_PROOFS: usize = 5_000;
 
 /// What the sweeps of a session remember.
@@ -28,8 +34,12 @@ pub(super) struct Sweeps {
     now: UnixMillis,
     /// The coordinator's last answer.
     low_water: Floor,
-    /// The overdue proofs that were read last.
+    /// The deadline up to which the proofs were read.
+    read_until: UnixMillis,
+    /// The unexplained ones among them.
     proofs: BTreeSet<BranchId>,
+    /// The branches that were prepared and overdue then or since, and so may get a proof with an older deadline.
+    late: BTreeSet<BranchId>,
     overdue: Overdue,
     /// When the first sweep ended.
     began: Option<Instant>,
@@ -43,6 +53,16 @@ impl Sweeps {
         }
         self.low_water = mark;
     }
+
+    fn proofs_to_read(&self, is_thorough: bool) -> Option<(UnixMillis, Vec<BranchId>)> {
+        if self.proofs.len() + self.late.len() > MANY_PROOFS {
+            return is_thorough.then(|| (0, Vec::new()));
+        }
+        let since = (self.read_until).saturating_sub(if is_thorough { LOOK_BACK_MS } else { 0 });
+        let known = self.proofs.union(&self.late);
+        let older = known.filter(|branch| branch.deadline < since.min(self.now));
+        Some((since, older.cloned().collect()))
+    }
 }
 
 impl Session<'_> {
@@ -55,12 +75,13 @@ impl Session<'_> {
         let has_advanced =
             position < self.position || (mark < sweeps.low_water && (is_thorough || sweeps.count == 1));
         let sweeps = &self.sweeps;
+        let is_brief = !is_thorough && !has_advanced && self.activity.is_idle();
         Sweep {
             now,
             progress: has_advanced.then(|| self.progress(sweeps.low_water)),
-            is_brief: !is_thorough && !has_advanced && self.activity.is_idle(),
+            is_brief,
             checks: is_thorough,
-            reads_proofs: is_thorough || sweeps.proofs.len() <= MANY_PROOFS,
+            proofs: sweeps.proofs_to_read(is_thorough).filter(|_| !is_brief),
         }
     }
 
@@ -84,7 +105,9 @@ impl Session<'_> {
             Some(mut proofs) => {
                 // Another coordinator's proofs hold no locks, and are not this agent's to show.
                 proofs.retain(|branch| branch.log == tables.log || self.former.contains(&branch.log));
-                self.sweeps.proofs = proofs.iter().cloned().collect();
+                proofs.retain(|branch| !self.machine.proven().contains_key(branch));
+                (self.sweeps.read_until, self.sweeps.proofs) = (now, proofs.iter().cloned().collect());
+                self.sweeps.late.clear();
                 proofs
             }
             // The machine drops a finding that a scan does not repeat.
@@ -102,6 +125,8 @@ impl Session<'_> {
         });
         let uptime = self.sweeps.began.get_or_insert_with(Instant::now).elapsed();
         let prepared = self.sweeps.overdue.among(own, now, uptime.as_millis() as u64);
+        let is_ours = |branch: &&BranchId| branch.log == tables.log || self.former.contains(&branch.log);
+        self.sweeps.late.extend(prepared.iter().filter(is_ours).cloned());
         if !self.sweeps.overdue.is_empty() || !self.machine.findings().is_empty() {
             self.activity.note();
         }

@@ -33,7 +33,8 @@ pub(super) struct Sweep {
     /// Whether it does nothing else.
     pub(super) is_brief: bool,
     pub(super) checks: bool,
-    pub(super) reads_proofs: bool,
+    /// The deadline from which it reads the overdue proofs, and the older branches whose proofs it looks for.
+    pub(super) proofs: Option<(UnixMillis, Vec<BranchId>)>,
 }
 
 /// What a sweep has read.
@@ -113,19 +114,20 @@ impl<'a> Work<'a> {
     }
 
     pub(super) async fn list_prepared(&self, batch: &Batch) -> Result<Vec<Answer>, Error> {
-        let ids = self.tables.ids(&flat(batch));
+        let (branches, stored) = (flat(batch), *self.progress.stored());
         let has_vote = batch.iter().any(|(task, _)| matches!(task, Task::Vote(_)));
         let list = async |connection: &mut Connection| {
-            // After a restore, a branch may have claimed a key that was used before.
-            if has_vote {
-                self.progress.check_marks(connection).await?;
+            if !has_vote {
+                return connection.find_prepared(&self.tables.ids(&branches)).await;
             }
-            let states = connection.find_prepared(&ids).await?;
+            let (start, states) = self.tables.look(connection, &branches).await?;
+            // After a restore, a branch may have claimed a key that was used before.
+            self.progress.check_marks(stored, start)?;
             // PREPARE TRANSACTION also succeeds if its wait for a standby is cancelled, and not every driver shows that.
-            if has_vote && connection.has_standbys() {
+            if connection.has_standbys() && states.iter().any(Option::is_some) {
                 self.tables.wait_for_standbys(connection).await?;
             }
-            Ok::<_, Error>(states)
+            Ok(states)
         };
         let mut states = self.pool.with(list).await?.into_iter();
         let answer = |(_, branches): &(Task, Vec<BranchId>)| {
@@ -182,6 +184,17 @@ impl<'a> Work<'a> {
         Ok(are_gone)
     }
 
+    /// Commits a branch of the session's log, and reads its proof in the same round trip. Returns whether the branch is
+    /// certainly no longer prepared, and then perhaps the answer about its proof.
+    pub(super) async fn commit_and_read(&self, branch: BranchId) -> Result<(bool, Option<Answer>), Error> {
+        let (found, (_, stored)) = (vec![branch.clone()], *self.progress.stored());
+        let commit =
+            async |connection: &mut Connection| self.tables.commit_and_read(connection, branch).await;
+        let (is_gone, marks) = self.write(commit).await?;
+        Error::unless_unchanged(marks.is_none_or(|marks| marks.low_water >= stored))?;
+        Ok((is_gone, marks.map(|marks| Answer::Proofs { found, marks })))
+    }
+
     /// Keeps the proofs of unfinished transactions. If the log is lost, they show how to decide the other branches.
     pub(super) async fn delete_proofs(&self, step: Step, branches: Vec<BranchId>) -> Result<Answer, Error> {
         let unfinished = self.coordinator.unfinished().await?;
@@ -213,16 +226,31 @@ impl<'a> Work<'a> {
                 None if sweep.is_brief => {}
                 None => self.progress.check_not_restored(connection).await?,
             }
+            // The proofs are read last, because another session may be committing a branch now.
+            let (now, prepared) = (sweep.now, connection.all_prepared().await?);
+            let mut overdue_proofs = None;
+            if let Some((since, older)) = &sweep.proofs {
+                let proofs =
+                    overdue_proofs.insert(self.tables.overdue_proofs(connection, *since..now).await?);
+                if !older.is_empty() {
+                    let (found, _) = self.tables.proofs(connection, older).await?;
+                    proofs.extend(
+                        older
+                            .iter()
+                            .zip(found)
+                            .filter(|(_, found)| *found)
+                            .map(|(one, _)| one.clone()),
+                    );
+                }
+            }
             Ok(Scan {
-                now: sweep.now,
-                prepared: connection.all_prepared().await?,
-                overdue_proofs: match sweep.reads_proofs && !sweep.is_brief {
-                    true => Some(self.tables.overdue_proofs(connection, sweep.now).await?),
-                    false => None,
-                },
+                now,
+                prepared,
+                overdue_proofs,
             })
         };
-        self.write(scan).await
+        let _turn = self.writers.acquire().await;
+        self.pool.with_oldest(scan).await
     }
 
     pub(super) async fn judge(&self, branch: BranchId, fence: bool) -> Result<Answer, Error> {

@@ -1,0 +1,185 @@
+//! Holds the statements that PostgreSQL runs for every branch: the look before the vote, the commit, and the proof.
+//!
+//! Each takes one round trip, and is prepared if it has a plan.
+
+use std::collections::HashMap;
+use std::sync::{LazyLock, PoisonError};
+
+use covenant_agent::xa::XaId;
+use covenant_postgres::sql::query;
+use futures_util::future::{join, join3};
+use tokio_postgres::Row;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::ToSql;
+
+use super::Connection;
+use crate::Error;
+use crate::connection::{Listed, Proofs};
+
+const FIND_PREPARED: &str = "
+    SELECT gid, CASE WHEN owner = current_user THEN true ELSE coalesce(pg_has_role(session_user, owner,
+        CASE WHEN current_setting('server_version_num')::int4 < 160000 THEN 'MEMBER' ELSE 'SET' END), false) END AS may_finish
+    FROM pg_prepared_xacts WHERE database = current_database() AND gid = ANY($1)";
+
+static LOOK: LazyLock<WithMarks> = LazyLock::new(|| {
+    WithMarks::new(&format!(
+        "SELECT m.ctid::text, ARRAY[incarnation, bits, log_position, low_counter, low_seq, promised_counter, promised_seq],
+            current_setting('synchronous_standby_names') <> '', p.*
+        FROM covenant_agent.mark m LEFT JOIN ({FIND_PREPARED}) p ON true WHERE OWN_ROW"
+    ))
+});
+
+static PROOFS: LazyLock<WithMarks> = LazyLock::new(|| {
+    WithMarks::new(
+        "SELECT m.ctid::text, ARRAY[low_counter, low_seq, promised_counter, promised_seq],
+            ARRAY(SELECT xa_id FROM covenant_agent.proof WHERE deadline = ANY($1))
+        FROM (SELECT) one LEFT JOIN covenant_agent.mark m ON OWN_ROW",
+    )
+});
+
+/// A lock on a row is a write that waits for the standbys, and leaves no dead row.
+static WAIT: LazyLock<WithMarks> = LazyLock::new(|| {
+    WithMarks::new(
+        "SELECT m.ctid::text FROM covenant_agent.mark m
+        WHERE OWN_ROW AND current_setting('synchronous_standby_names') <> $1 FOR KEY SHARE",
+    )
+});
+
+/// A statement that begins with the place of the agent's row of marks, in two forms.
+///
+/// That row is updated every second. While a long query holds back vacuum, its key leads through all its dead versions. So it
+/// is read at the place where it was last, and by its key only when it has moved.
+struct WithMarks {
+    by_place: String,
+    by_key: String,
+}
+
+impl WithMarks {
+    fn new(sql: &str) -> Self {
+        Self {
+            by_place: sql.replace(
+                "OWN_ROW",
+                "m.ctid = $4::text::tid AND tag || log = $2::text || $3::text",
+            ),
+            by_key: sql.replace("OWN_ROW", "tag = $2 AND log = $3"),
+        }
+    }
+}
+
+impl Connection {
+    async fn with_marks(
+        &self,
+        statement: &WithMarks,
+        first: &(dyn ToSql + Sync),
+        [tag, log]: [&str; 2],
+    ) -> Result<Vec<Row>, Error> {
+        let known = || self.place_of_marks.lock().unwrap_or_else(PoisonError::into_inner);
+        let place_in = |rows: &[Row]| rows.first().and_then(|row| row.get::<_, Option<String>>(0));
+        let (place, mut rows) = (known().clone(), Vec::new());
+        if let Some(place) = place {
+            rows = query(&self.client, &statement.by_place, &[first, &tag, &log, &place]).await?;
+        }
+        if place_in(&rows).is_none() {
+            rows = query(&self.client, &statement.by_key, &[first, &tag, &log]).await?;
+            *known() = place_in(&rows);
+        }
+        self.check_replicated().map(|()| rows)
+    }
+
+    pub(crate) async fn find_prepared(&self, ids: &[XaId]) -> Result<Listed, Error> {
+        let gids = Vec::from_iter(ids.iter().map(XaId::for_postgres));
+        Ok(listed(
+            &gids,
+            &query(&self.client, FIND_PREPARED, &[&gids]).await?,
+        ))
+    }
+
+    pub(crate) async fn look(
+        &mut self,
+        key: [&str; 2],
+        ids: &[XaId],
+    ) -> Result<(Option<Vec<String>>, Listed), Error> {
+        let gids = Vec::from_iter(ids.iter().map(XaId::for_postgres));
+        let rows = self.with_marks(&LOOK, &gids, key).await?;
+        self.has_standbys = rows.iter().any(|row| row.get(2));
+        let marks = |row: &Row| row.get::<_, Vec<i64>>(1).iter().map(i64::to_string).collect();
+        Ok((rows.first().map(marks), listed(&gids, &rows)))
+    }
+
+    /// Returns when the synchronous standbys have everything that is visible now. They get the log in order, so it is enough
+    /// that one write waits for them.
+    pub(crate) async fn wait_for_standbys(&self, key: [&str; 2]) -> Result<(), Error> {
+        self.with_marks(&WAIT, &"", key).await.map(drop)
+    }
+
+    pub(crate) async fn proofs(&self, key: [&str; 2], deadlines: &[i64]) -> Result<Proofs, Error> {
+        let rows = self.with_marks(&PROOFS, &deadlines, key).await?;
+        let marks: Vec<Option<i64>> = rows[0].get(1);
+        let marks = std::array::from_fn(|at| marks[at].unwrap_or_default().cast_unsigned());
+        Ok((marks, rows[0].get(2)))
+    }
+
+    pub(crate) async fn finish(&self, verb: &str, id: &XaId) -> Result<bool, Error> {
+        let gid = id.for_postgres();
+        let statement = format!("{verb} PREPARED '{gid}'");
+        let known = || self.preparer.lock().unwrap_or_else(PoisonError::into_inner);
+        let role = known().clone();
+        let mut result = self.run_as(role, &statement).await?;
+        // A member of the preparing role must become that role first.
+        if result
+            .as_ref()
+            .is_err_and(|error| error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE))
+        {
+            let owner =
+                "SELECT quote_ident(owner) FROM pg_prepared_xacts WHERE gid = $1 AND owner <> current_user";
+            let role = query(&self.client, owner, &[&gid])
+                .await?
+                .first()
+                .map(|row| row.get(0));
+            known().clone_from(&role);
+            result = self.run_as(role, &statement).await?;
+        }
+        self.check_replicated()?;
+        let Err(error) = result else { return Ok(true) };
+        match error.code() {
+            // The branch is gone, or another session is finishing it.
+            Some(&SqlState::UNDEFINED_OBJECT | &SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE) => Ok(false),
+            _ => Err(error.into()),
+        }
+    }
+
+    /// The inner result is the statement's. If the role is refused, the statement says that it lacks the right.
+    async fn run_as(
+        &self,
+        role: Option<String>,
+        sql: &str,
+    ) -> Result<Result<(), tokio_postgres::Error>, Error> {
+        let run = async |sql: &str| self.client.batch_execute(sql).await;
+        let Some(role) = role else {
+            return Ok(run(sql).await);
+        };
+        // This join polls its futures in their order, which is the order in which they are sent.
+        let (_, result, reset) = join3(run(&format!("SET ROLE {role}")), run(sql), run("RESET ROLE")).await;
+        reset.map_err(|error| Error::Unavailable(Error::from(error).to_string()))?;
+        Ok(result)
+    }
+
+    pub(crate) async fn commit_and_read(
+        &self,
+        key: [&str; 2],
+        id: &XaId,
+    ) -> Result<(bool, Option<Proofs>), Error> {
+        let deadlines = [id.branch.deadline.cast_signed()];
+        let (is_gone, proofs) = join(self.finish("COMMIT", id), self.proofs(key, &deadlines)).await;
+        match proofs {
+            Err(Error::Statement(_)) => Ok((is_gone?, None)),
+            proofs => proofs.and_then(|proofs| Ok((is_gone?, Some(proofs)))),
+        }
+    }
+}
+
+fn listed(gids: &[String], rows: &[Row]) -> Listed {
+    let state = |row| Some((Row::get::<_, Option<&str>>(row, "gid")?, row.get("may_finish")));
+    let found: HashMap<&str, bool> = rows.iter().filter_map(state).collect();
+    gids.iter().map(|gid| found.get(&**gid).copied()).collect()
+}
