@@ -50,7 +50,7 @@ const CRATES: &str = "
     client: net proto rules
     sql: agent client proto rules
     kit: net client codec journal ledger postgres-server proto rules shop
-    loadtest: net pki client codec fault journal kit monitor postgres-server proto sql
+    loadtest: net pki client codec fault journal kit monitor mysql-server postgres-server proto sql
     operator: agent client codec kit proto saga
     page: client kit net notify operator reconcile
     reconcile: operator notify client codec kit proto rules

@@ -8,6 +8,7 @@ async fn a_short_bench_measures_every_side_and_leaves_nothing() -> Result<()> {
     for flags in ["--concurrency 257", "--rate 10", "--compare", "--aborts 5"] {
         covenant("bench --databases").words(flags).exits(2).await?;
     }
+    covenant("bench --mariadb").exits(2).await?;
     let family = Family::new()?;
     let bench = covenant("bench --databases --concurrency 4 --duration 600ms --warm-up 100ms --accounts 3");
     let ran = family.adopt(bench).words("-o json").exits(0).await?;
@@ -29,7 +30,36 @@ async fn a_short_bench_measures_every_side_and_leaves_nothing() -> Result<()> {
     }
     assert_eq!(report.column("ratios", "to")?, ["bare", "one-message"]);
     report.has("ratios.0.concurrency=4 ratios.0.target=null")?;
-    ensure!(report.number("ratios.0.rate")? > 0.0, "{report}");
+    for figure in ["ratios.0.rate", "ratios.0.database_cpu"] {
+        ensure!(report.number(figure)? > 0.0, "{report}");
+    }
+    // BEGIN, the mark of the branch, its limits, the UPDATE, the proof and the prepare. The agent looks, commits and reads.
+    let expected = [[6, 3, 3, 2], [4, 3, 0, 0], [4, 2, 0, 0]];
+    assert_eq!(counts(&report)?, expected.map(|side| [side; 2]).concat());
+    Ok(())
+}
+
+/// For each side and database: the statements and round trips of the application, and those of the agent.
+fn counts(report: &Value) -> Result<Vec<[u64; 4]>> {
+    let names = [
+        "statements",
+        "round_trips",
+        "agent_statements",
+        "agent_round_trips",
+    ];
+    let row = |row: &Value| names.map(|name| row[name].as_u64().unwrap_or(u64::MAX));
+    Ok(report.list("counts")?.iter().map(row).collect())
+}
+
+#[tokio::test]
+async fn a_short_bench_with_mariadb_counts_its_statements_and_round_trips() -> Result<()> {
+    let family = Family::new()?;
+    let bench = covenant("bench --databases --mariadb --concurrency 2 --duration 600ms --warm-up 100ms");
+    let report = family.adopt(bench).json(0).await?;
+    family.left_nothing()?;
+    ensure!(report.number("sides.0.mariadb_cpu_us")? > 0.0, "{report}");
+    let second = Vec::from_iter(counts(&report)?.into_iter().skip(1).step_by(2));
+    assert_eq!(second, [[12, 3, 5, 2], [5, 4, 0, 0], [5, 2, 0, 0]]);
     Ok(())
 }
 

@@ -49,10 +49,17 @@ pub(crate) trait Caller: Send + 'static {
 
 impl Caller for [Client; 2] {
     async fn transfer(&self, number: u64, account: u64) -> Result<(), Failure> {
-        let post = |amount| format!("post({number}, {account}, {amount})");
-        in_one_message(self.each_ref(), account, post)
-            .await
-            .map_err(failed)
+        let prepare = |amount| {
+            format!(
+                "BEGIN; EXECUTE post({number}, {account}, {amount}); PREPARE TRANSACTION '{account}/{amount}'"
+            )
+        };
+        let commit = |amount| format!("COMMIT PREPARED '{account}/{amount}'");
+        for [debit, credit] in [[-1, 1].map(prepare), [-1, 1].map(commit)] {
+            tokio::try_join!(self[0].batch_execute(&debit), self[1].batch_execute(&credit))
+                .map_err(failed)?;
+        }
+        Ok(())
     }
 }
 
@@ -142,31 +149,4 @@ pub(crate) async fn drive(
     }
     let mut tallies = tasks.join_all().await.into_iter();
     tallies.try_fold(Tally::default(), |sum, tally| Ok(sum.merge(tally?)))
-}
-
-/// Commits a transfer whose BEGIN, statement and PREPARE TRANSACTION are one message. `call` gives the call of a
-/// prepared statement for an amount.
-pub(crate) async fn in_one_message(
-    pair: [&Client; 2],
-    account: u64,
-    call: impl Fn(i64) -> String,
-) -> Result<(), Error> {
-    commit_both(pair, account, |amount| {
-        format!("BEGIN; EXECUTE {}; ", call(amount))
-    })
-    .await
-}
-
-/// Prepares both branches at once, then commits both at once. `before` gives the SQL that is sent with the PREPARE.
-pub(crate) async fn commit_both(
-    [from, to]: [&Client; 2],
-    account: u64,
-    before: impl Fn(i64) -> String,
-) -> Result<(), Error> {
-    let prepare = |amount| format!("{}PREPARE TRANSACTION '{account}/{amount}'", before(amount));
-    let commit = |amount| format!("COMMIT PREPARED '{account}/{amount}'");
-    for [debit, credit] in [[-1, 1].map(prepare), [-1, 1].map(commit)] {
-        tokio::try_join!(from.batch_execute(&debit), to.batch_execute(&credit))?;
-    }
-    Ok(())
 }

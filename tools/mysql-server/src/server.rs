@@ -93,6 +93,12 @@ impl Server {
         &self.data
     }
 
+    /// Its process id, unless it was stopped.
+    #[must_use]
+    pub fn id(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
     /// Its Unix socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {

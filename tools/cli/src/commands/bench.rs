@@ -72,8 +72,12 @@ pub(crate) struct Args {
     ///
     /// There are three sides: Covenant, an ordinary application without a coordinator (`bare`), and one that sends
     /// BEGIN, the UPDATE and PREPARE TRANSACTION in one message. Each runs for --duration, divided into six rounds.
+    /// The report also counts each side's statements and round trips.
     #[arg(long, conflicts_with_all = ["endpoint", "rate", "compare", "events", "sagas", "tls", "etcd", "branches", "aborts", "read_only", "skew", "seed", "caller_processes"])]
     databases: bool,
+    /// With --databases: put the second database in MariaDB, or in the MySQL that MYSQL_BINDIR names.
+    #[arg(long, requires = "databases")]
+    mariadb: bool,
     /// Compare transfers over HTTP/1.1 and JSON with unary gRPC calls, in eight rounds of --duration.
     #[arg(long, conflicts_with_all = ["endpoint", "rate", "compare", "events", "sagas", "tls", "etcd", "databases"])]
     http: bool,
@@ -173,7 +177,10 @@ async fn in_turns(args: Args) -> Result<Exit, Failure> {
 }
 
 async fn databases(args: Args) -> Result<Exit, Failure> {
-    let (report, tables) = covenant_loadtest::measure_databases(&args.options).await?;
+    let (report, tables) = match args.mariadb {
+        true => covenant_loadtest::measure_with_mariadb(&args.options).await?,
+        false => covenant_loadtest::measure_databases(&args.options).await?,
+    };
     args.output.one(&report, |_| tables)?;
     Ok(Exit::Done)
 }

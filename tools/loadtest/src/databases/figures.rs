@@ -17,6 +17,16 @@ const SIDES: &[Column] = &[
     column("COORDINATOR", "coordinator_cpu_us").right(),
     column("POSTGRESQL", "postgres_cpu_us").right(),
     column("ALL", "cpu_us").right(),
+    column("MARIADB", "mariadb_cpu_us").right().wide(),
+];
+
+const COUNTS: &[Column] = &[
+    column("SIDE", "side"),
+    column("DATABASE", "database"),
+    column("STATEMENTS", "statements").right(),
+    column("ROUND TRIPS", "round_trips").right(),
+    column("AGENT'S STATEMENTS", "agent_statements").right(),
+    column("AGENT'S ROUND TRIPS", "agent_round_trips").right(),
 ];
 
 const RATIOS: &[Column] = &[
@@ -29,6 +39,7 @@ const RATIOS: &[Column] = &[
     ratio("P99", "p99"),
     column("TARGET", "target"),
     column("MET", "target_met"),
+    ratio("DATABASES' CPU", "database_cpu"),
 ];
 
 const fn ratio(title: &'static str, key: &'static str) -> Column {
@@ -39,13 +50,17 @@ const fn ratio(title: &'static str, key: &'static str) -> Column {
 /// What one side did in one round.
 pub(super) struct Turn {
     pub(super) tally: Tally,
-    /// The CPU time of the application, the coordinator and PostgreSQL.
-    pub(super) cpu_us: [u64; 3],
+    /// The CPU time of the application, the coordinator, PostgreSQL and MariaDB.
+    pub(super) cpu_us: [u64; 4],
 }
 
 impl Turn {
     pub(super) fn rate(&self) -> f64 {
         self.tally.decided() as f64 / self.tally.seconds
+    }
+
+    fn database_cpu_us(&self) -> f64 {
+        (self.cpu_us[2] + self.cpu_us[3]) as f64 / self.tally.decided() as f64
     }
 }
 
@@ -75,7 +90,7 @@ impl Level {
         let committed: u64 = turns.iter().map(|turn| turn.tally.decided()).sum();
         let seconds: f64 = turns.iter().map(|turn| turn.tally.seconds).sum();
         let cpu_us =
-            [0, 1, 2].map(|at| turns.iter().map(|turn| turn.cpu_us[at]).sum::<u64>() / committed.max(1));
+            [0, 1, 2, 3].map(|at| turns.iter().map(|turn| turn.cpu_us[at]).sum::<u64>() / committed.max(1));
         let rates = Vec::from_iter(turns.iter().map(|turn| turn.rate().round() as u64));
         Object::default()
             .with("concurrency", self.concurrency)
@@ -88,6 +103,7 @@ impl Level {
             .with("application_cpu_us", cpu_us[0])
             .with("coordinator_cpu_us", cpu_us[1])
             .with("postgres_cpu_us", cpu_us[2])
+            .with("mariadb_cpu_us", cpu_us[3])
             .with("cpu_us", cpu_us.iter().sum::<u64>())
     }
 
@@ -110,6 +126,7 @@ impl Level {
             .with("highest_rate", rates.last())
             .with("p50", p50)
             .with("p99", p99)
+            .with("database_cpu", median(&sorted(Turn::database_cpu_us)))
             // Scripts may read these two released fields and their columns, so they stay, without values.
             .with("target", Value::Null)
             .with("target_met", Value::Null)
@@ -121,15 +138,16 @@ fn median(sorted: &[f64]) -> f64 {
 }
 
 /// Adds the figures to `report`, and returns it with its tables.
-pub(super) fn report(report: Object, levels: &[Level]) -> (Object, Vec<Table>) {
+pub(super) fn report(report: Object, levels: &[Level], has_mariadb: bool) -> (Object, Vec<Table>) {
     let sides = |level: &Level| Side::ALL.map(|side| level.side(side));
     let ratios = |level: &Level| [Side::Bare, Side::OneMessage].map(|other| level.ratios(other));
     let report = report
         .with_list("sides", levels.iter().flat_map(sides))
         .with_list("ratios", levels.iter().flat_map(ratios));
     let tables = vec![
-        Table::of(SIDES, report.list("sides"), false),
+        Table::of(SIDES, report.list("sides"), has_mariadb),
         Table::of(RATIOS, report.list("ratios"), false),
+        Table::of(COUNTS, report.list("counts"), false),
     ];
     (report, tables)
 }
@@ -147,7 +165,7 @@ mod tests {
             for (side, committed) in [Side::Covenant, Side::Bare].into_iter().zip(round) {
                 let mut tally = Tally::default();
                 (tally.outcomes.committed, tally.seconds) = (committed, 1.0);
-                let cpu_us = [committed, 0, 2 * committed];
+                let cpu_us = [committed, 0, 2 * committed, 0];
                 level.add(side, Turn { tally, cpu_us });
             }
         }

@@ -1,31 +1,32 @@
-//! Measures an application's own SQL in two PostgreSQL databases, through Covenant and without any coordinator.
+//! Measures an application's own SQL in two databases, through Covenant and without any coordinator.
 //!
 //! The sides take turns on the same server, tables and pools, so that drift in the machine's speed affects all of them.
 //! This process is the application.
 
+mod counts;
 mod deadlocks;
 mod figures;
 mod sides;
+mod stores;
+mod tap;
 
 use std::time::{Duration, Instant};
 
-use covenant_kit::exit::{Exit, Failure};
+use covenant_kit::exit::Failure;
 use covenant_kit::object::Object;
 use covenant_kit::output::say;
 use covenant_kit::table::Table;
-use covenant_kit::temp_dir;
 use covenant_monitor::ProcessFigures;
-use covenant_postgres_server::{Installed, Server};
-use tokio_postgres::Client;
 
 use crate::options::Options;
-use crate::postgres::{self, DATABASES, failed};
+use crate::postgres::{self, DATABASES};
 use crate::report::PROFILE;
 use crate::servers::Servers;
 use crate::tally::Tally;
 pub use deadlocks::measure_deadlocks;
 use figures::{Level, Turn};
 use sides::{Application, Side};
+use stores::Stores;
 
 /// The first gives the latency, and the second the throughput.
 const CONCURRENCIES: [u32; 2] = [1, 64];
@@ -56,37 +57,42 @@ const MAX_AFTERMATH: Duration = Duration::from_millis(1_200);
 /// The fields are dropped in order: the coordinator ends before its databases.
 struct Bench {
     coordinator: Servers,
-    databases: Vec<Client>,
-    server: Server,
-    /// How many transactions have committed, including those of the warm-up.
-    committed: u64,
+    stores: Stores,
 }
 
-/// Runs one UPDATE in each of two databases, through Covenant and with bare two-phase commit, and checks the sums.
+/// Runs one UPDATE in each of two PostgreSQL databases, through Covenant and with bare two-phase commit, and checks the sums.
 pub async fn measure_databases(options: &Options) -> Result<(Object, Vec<Table>), Failure> {
+    measure(options, false).await
+}
+
+/// As [`measure_databases`], with the second database in MariaDB or MySQL.
+pub async fn measure_with_mariadb(options: &Options) -> Result<(Object, Vec<Table>), Failure> {
+    measure(options, true).await
+}
+
+async fn measure(options: &Options, has_mariadb: bool) -> Result<(Object, Vec<Table>), Failure> {
     let concurrencies = (options.load.concurrency).map_or(CONCURRENCIES.to_vec(), |given| vec![given]);
     let most = concurrency_at_most(concurrencies.iter().copied().fold(0, u32::max))?;
-    let installed = Installed::find()?;
-    let directory = temp_dir::make_shared("covenant-bench-")?;
-    let room = room(most);
-    let server = postgres::start(&installed, directory.path(), &[&room[0], &room[1]])?;
-    let accounts = options.load.accounts.max(most);
+    let stores = Stores::start(has_mariadb, most, options.load.accounts.max(most)).await?;
+    let [first, second] = stores.urls();
     let mut bench = Bench {
-        databases: postgres::create(&server, accounts).await.map_err(failed)?,
-        coordinator: Servers::with_databases(DATABASES.map(|name| (name, server.url(name))), &[]).await?,
-        server,
-        committed: 0,
+        coordinator: Servers::with_databases([(DATABASES[0], first), (DATABASES[1], second)], &[]).await?,
+        stores,
     };
     let mut levels = Vec::new();
     for concurrency in concurrencies {
         levels.push(bench.level(options, concurrency).await?);
     }
+    say("counting statements and round trips");
+    let counts = counts::count(&mut bench.stores).await?;
     let report = Object::default()
         .with("profile", PROFILE)
-        .with("postgres_version", installed.version)
+        .with("postgres_version", bench.stores.versions.0)
+        .with("mariadb_version", &bench.stores.versions.1)
         .with("rounds", ROUNDS.len())
-        .with("committed", bench.committed);
-    Ok(figures::report(report, &levels))
+        .with("committed", bench.stores.committed)
+        .with_list("counts", counts);
+    Ok(figures::report(report, &levels, has_mariadb))
 }
 
 fn concurrency_at_most(callers: u32) -> Result<u32, Failure> {
@@ -108,7 +114,7 @@ fn room(callers: u32) -> [String; 2] {
 impl Bench {
     async fn level(&mut self, options: &Options, concurrency: u32) -> Result<Level, Failure> {
         let endpoint = &self.coordinator.all[0].url;
-        let application = Application::connect(&self.server, endpoint, concurrency).await?;
+        let application = Application::connect(self.stores.urls(), endpoint, concurrency).await?;
         let accounts_each = (options.load.accounts / concurrency).max(1).into();
         let mut turn = async |side, time| {
             let callers = vec![application.caller(side); concurrency as usize];
@@ -147,40 +153,20 @@ impl Bench {
             tokio::time::sleep(began.elapsed().min(MAX_AFTERMATH)).await;
         }
         let after = self.cpu_us()?;
-        self.committed += tally.outcomes.committed;
-        self.check(side).await?;
+        self.stores.check(side, tally.outcomes.committed).await?;
         let cpu_us = std::array::from_fn(|at| after[at].saturating_sub(before[at]));
         Ok(Turn { tally, cpu_us })
     }
 
-    /// The CPU time so far of the application, the coordinator and PostgreSQL.
-    fn cpu_us(&self) -> Result<[u64; 3], Failure> {
+    /// The CPU time so far of the application, the coordinator, PostgreSQL and MariaDB.
+    fn cpu_us(&self) -> Result<[u64; 4], Failure> {
         let coordinator = &self.coordinator.children[0];
         let of = |process| {
             let why = || format!("/proc has no process {process}\n{}", coordinator.log_tail());
             let figures = ProcessFigures::of(process).ok_or_else(|| Failure::internal("CHILD", why()));
             figures.map(|figures| figures.cpu_us)
         };
-        let postgres = self.server.cpu_time()?.as_micros() as u64;
-        Ok([of(std::process::id())?, of(coordinator.id())?, postgres])
-    }
-
-    /// Every transaction moves 1 from the first database to the second, and is answered when both have committed.
-    async fn check(&self, side: Side) -> Result<(), Failure> {
-        let books = "SELECT sum(balance)::bigint, (SELECT count(*) FROM pg_prepared_xacts) FROM accounts";
-        for ((database, name), sign) in self.databases.iter().zip(DATABASES).zip([-1, 1]) {
-            let row = database.query_one(books, &[]).await.map_err(failed)?;
-            let (sum, prepared, expected): (i64, i64, _) =
-                (row.get(0), row.get(1), sign * self.committed as i64);
-            if (sum, prepared) != (expected, 0) {
-                let why = format!(
-                    "after a turn of {}, the accounts of {name} add up to {sum} and {prepared} transactions are \
-                     prepared; expected {expected} and 0",
-                    side.name()
-                );
-                return Err(Failure::new(Exit::Negative, "MONEY", why));
-            }
-        }
-        Ok(())
+        let [postgres, mariadb] = self.stores.cpu_us()?;
+        Ok([of(std::process::id())?, of(coordinator.id())?, postgres, mariadb])
     }
 }

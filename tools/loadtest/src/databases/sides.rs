@@ -2,16 +2,22 @@
 
 use covenant_client::Client;
 use covenant_kit::exit::Failure;
-use covenant_postgres_server::Server;
-use covenant_sql::Covenant;
-use deadpool_postgres::{Hook, HookError, Manager, Object, Pool};
-use futures_util::future::try_join_all;
+use covenant_sql::{Covenant, Transaction};
+use deadpool_postgres::{Hook, HookError, Manager, Object};
+use futures_util::future::{try_join, try_join_all};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, OptsBuilder, PoolConstraints, PoolOpts};
 use tokio::try_join;
 use tokio_postgres::NoTls;
 
-use crate::postgres::{self, Caller, DATABASES, failed};
+use super::stores::mariadb_failed;
+use crate::postgres::{Caller, DATABASES, failed};
 
 pub(super) const UPDATE: &str = "UPDATE accounts SET balance = balance + $2 WHERE id = $1";
+const MARIADB_UPDATE: &str = "UPDATE accounts SET balance = balance + ? WHERE id = ?";
+
+/// What each database's account gets.
+const AMOUNTS: [i64; 2] = [-1, 1];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
@@ -19,7 +25,7 @@ pub(super) enum Side {
     Covenant,
     /// An ordinary application without a coordinator. It reads the result of its UPDATE before it prepares.
     Bare,
-    /// The best case for PostgreSQL: BEGIN, the UPDATE and PREPARE TRANSACTION are one message.
+    /// The best case for the database: the begin, the UPDATE and the prepare are one message.
     OneMessage,
 }
 
@@ -29,6 +35,12 @@ impl Side {
     pub(super) fn name(self) -> &'static str {
         ["covenant", "bare", "one-message"][self as usize]
     }
+}
+
+#[derive(Clone)]
+enum Pool {
+    Postgres(deadpool_postgres::Pool),
+    MySql(mysql_async::Pool),
 }
 
 /// The pools, which all sides share, and the side that uses them now.
@@ -41,16 +53,24 @@ pub(super) struct Application {
 
 impl Application {
     /// Opens one connection to each database for each caller.
-    pub(super) async fn connect(server: &Server, endpoint: &str, callers: u32) -> Result<Self, Failure> {
-        let [from, to] = DATABASES.map(|name| pool(server.url(name), callers as usize));
-        let pools = [from.await?, to.await?];
-        let covenant = Covenant::builder(Client::new(endpoint)?)
-            .postgres(DATABASES[0], pools[0].clone())
-            .postgres(DATABASES[1], pools[1].clone());
+    pub(super) async fn connect(urls: [String; 2], endpoint: &str, callers: u32) -> Result<Self, Failure> {
+        let (mut covenant, mut pools) = (Covenant::builder(Client::new(endpoint)?), Vec::new());
+        for (name, url) in DATABASES.into_iter().zip(urls) {
+            if url.starts_with("mysql:") {
+                let pool = mariadb_pool(&url, callers as usize).await;
+                let pool = pool.map_err(mariadb_failed)?;
+                covenant = covenant.mysql(name, pool.clone());
+                pools.push(Pool::MySql(pool));
+            } else {
+                let pool = pool(url, callers as usize).await?;
+                covenant = covenant.postgres(name, pool.clone());
+                pools.push(Pool::Postgres(pool));
+            }
+        }
         Ok(Self {
             side: Side::Covenant,
             covenant: covenant.build().map_err(not_committed)?,
-            pools,
+            pools: [0, 1].map(|at| pools[at].clone()),
         })
     }
 
@@ -58,16 +78,25 @@ impl Application {
         Self { side, ..self.clone() }
     }
 
+    async fn update(&self, tx: &Transaction, at: usize, account: i64) -> Result<u64, covenant_sql::Error> {
+        let (name, amount) = (DATABASES[at], AMOUNTS[at]);
+        if let Pool::MySql(_) = self.pools[at] {
+            return tx
+                .mysql(name)
+                .await?
+                .exec_drop(MARIADB_UPDATE, (amount, account))
+                .await;
+        }
+        let connection = tx.postgres(name).await?;
+        let statement = connection.prepare_cached(UPDATE).await?;
+        connection.execute(&statement, &[&account, &amount]).await
+    }
+
     async fn through_covenant(&self, account: i64) -> Result<(), Failure> {
-        let tx = &self.covenant.begin();
-        let update = |name, amount: i64| async move {
-            let connection = tx.postgres(name).await?;
-            let statement = connection.prepare_cached(UPDATE).await?;
-            connection.execute(&statement, &[&account, &amount]).await
-        };
-        let rows = try_join!(update(DATABASES[0], -1), update(DATABASES[1], 1));
+        let tx = self.covenant.begin();
+        let rows = try_join(self.update(&tx, 0, account), self.update(&tx, 1, account)).await;
         one_row_each(rows.map_err(not_committed)?)?;
-        let committed = tx.clone().commit().await.map_err(not_committed)?;
+        let committed = tx.commit().await.map_err(not_committed)?;
         match committed.not_visible.first() {
             Some(name) => Err(not_committed(format!(
                 "{name} did not confirm its commit in time"
@@ -76,25 +105,16 @@ impl Application {
         }
     }
 
-    async fn bare(&self, account: u64) -> Result<(), Failure> {
-        let [from, to] = self.connections().await?;
-        let id = account as i64;
-        let rows = try_join!(begin_and_update(&from, id, -1), begin_and_update(&to, id, 1));
-        one_row_each(rows.map_err(failed)?)?;
-        let committed = postgres::commit_both([&from, &to], account, |_| String::new());
-        committed.await.map_err(failed)
-    }
-
-    async fn in_one_message(&self, account: u64) -> Result<(), Failure> {
-        let [from, to] = self.connections().await?;
-        let call = |amount| format!("change({account}, {amount})");
-        let committed = postgres::in_one_message([&from, &to], account, call);
-        committed.await.map_err(failed)
-    }
-
-    async fn connections(&self) -> Result<[Object; 2], Failure> {
-        let both = try_join!(self.pools[0].get(), self.pools[1].get());
-        both.map(Into::into).map_err(unusable)
+    /// Takes each step in both databases at once.
+    async fn without_coordinator(&self, account: i64) -> Result<(), Failure> {
+        let [from, to] = [0, 1].map(|at| Branch::new(&self.pools[at], account, AMOUNTS[at]));
+        let (mut from, mut to) = try_join!(from, to)?;
+        if self.side == Side::Bare {
+            one_row_each(try_join!(from.begin_and_update(), to.begin_and_update())?)?;
+        }
+        let is_all = self.side == Side::OneMessage;
+        try_join!(from.prepare(is_all), to.prepare(is_all))?;
+        try_join!(from.commit(), to.commit()).map(drop)
     }
 }
 
@@ -102,23 +122,108 @@ impl Caller for Application {
     async fn transfer(&self, _: u64, account: u64) -> Result<(), Failure> {
         match self.side {
             Side::Covenant => self.through_covenant(account as i64).await,
-            Side::Bare => self.bare(account).await,
-            Side::OneMessage => self.in_one_message(account).await,
+            Side::Bare | Side::OneMessage => self.without_coordinator(account as i64).await,
         }
     }
 }
 
-/// The driver sends both statements before it reads an answer.
-async fn begin_and_update(client: &Object, account: i64, amount: i64) -> Result<u64, tokio_postgres::Error> {
-    let statement = client.prepare_cached(UPDATE).await?;
-    let update = async { client.execute(&statement, &[&account, &amount]).await };
-    // Unlike Tokio's, this join always polls its futures in order.
-    let ((), rows) = futures_util::future::try_join(client.batch_execute("BEGIN"), update).await?;
-    Ok(rows)
+/// One database's part of a transaction without a coordinator.
+struct Branch {
+    connection: Connection,
+    account: i64,
+    amount: i64,
+    id: String,
+}
+
+enum Connection {
+    Postgres(Box<Object>),
+    MySql(Conn),
+}
+
+impl Branch {
+    async fn new(pool: &Pool, account: i64, amount: i64) -> Result<Self, Failure> {
+        Ok(Self {
+            connection: match pool {
+                Pool::Postgres(pool) => Connection::Postgres(pool.get().await.map_err(unusable)?.into()),
+                Pool::MySql(pool) => Connection::MySql(pool.get_conn().await.map_err(mariadb_failed)?),
+            },
+            account,
+            amount,
+            id: format!("'{account}/{amount}'"),
+        })
+    }
+
+    /// PostgreSQL's driver sends both statements before it reads an answer. MariaDB's cannot.
+    async fn begin_and_update(&mut self) -> Result<u64, Failure> {
+        let (account, amount) = (self.account, self.amount);
+        match &mut self.connection {
+            Connection::Postgres(client) => {
+                let statement = client.prepare_cached(UPDATE).await.map_err(failed)?;
+                let update = async { client.execute(&statement, &[&account, &amount]).await };
+                // Unlike Tokio's, this join always polls its futures in order.
+                let ((), rows) = try_join(client.batch_execute("BEGIN"), update)
+                    .await
+                    .map_err(failed)?;
+                Ok(rows)
+            }
+            Connection::MySql(conn) => {
+                let begun = conn.query_drop(format!("XA START {}", self.id)).await;
+                begun.map_err(mariadb_failed)?;
+                let updated = conn.exec_drop(MARIADB_UPDATE, (amount, account)).await;
+                updated.map(|()| conn.affected_rows()).map_err(mariadb_failed)
+            }
+        }
+    }
+
+    /// With `is_all`, the same message first begins and updates.
+    async fn prepare(&mut self, is_all: bool) -> Result<(), Failure> {
+        let Self {
+            account, amount, id, ..
+        } = &*self;
+        let sql = match (&self.connection, is_all) {
+            (Connection::Postgres(_), false) => format!("PREPARE TRANSACTION {id}"),
+            (Connection::Postgres(_), true) => {
+                format!("BEGIN; EXECUTE change({account}, {amount}); PREPARE TRANSACTION {id}")
+            }
+            (Connection::MySql(_), false) => format!("XA END {id}; XA PREPARE {id}"),
+            (Connection::MySql(_), true) => format!(
+                "XA START {id}; UPDATE accounts SET balance = balance + {amount} WHERE id = {account}; \
+                 XA END {id}; XA PREPARE {id}"
+            ),
+        };
+        self.run(sql).await
+    }
+
+    async fn commit(&mut self) -> Result<(), Failure> {
+        let verb = match self.connection {
+            Connection::Postgres(_) => "COMMIT PREPARED",
+            Connection::MySql(_) => "XA COMMIT",
+        };
+        self.run(format!("{verb} {}", self.id)).await
+    }
+
+    async fn run(&mut self, sql: String) -> Result<(), Failure> {
+        match &mut self.connection {
+            Connection::Postgres(client) => client.batch_execute(&sql).await.map_err(failed),
+            Connection::MySql(conn) => conn.query_drop(sql).await.map_err(mariadb_failed),
+        }
+    }
+}
+
+/// A full pool whose connections are not reset, so that they keep the prepared UPDATE.
+async fn mariadb_pool(url: &str, size: usize) -> mysql_async::Result<mysql_async::Pool> {
+    let size_is = PoolConstraints::new(size, size).unwrap_or_default();
+    let options = PoolOpts::new()
+        .with_constraints(size_is)
+        .with_reset_connection(false);
+    let pool =
+        mysql_async::Pool::new(OptsBuilder::from_opts(mysql_async::Opts::from_url(url)?).pool_opts(options));
+    try_join_all((0..size).map(|_| pool.get_conn())).await?;
+    Ok(pool)
 }
 
 /// A full pool, whose connections have the UPDATE prepared both in SQL and in the driver.
-pub(super) async fn pool(url: String, size: usize) -> Result<Pool, Failure> {
+pub(super) async fn pool(url: String, size: usize) -> Result<deadpool_postgres::Pool, Failure> {
     let prepare = Hook::async_fn(|client: &mut deadpool_postgres::ClientWrapper, _| {
         Box::pin(async move {
             let in_sql = format!("PREPARE change AS {UPDATE}");
@@ -128,7 +233,9 @@ pub(super) async fn pool(url: String, size: usize) -> Result<Pool, Failure> {
         })
     });
     let manager = Manager::new(url.parse().map_err(failed)?, NoTls);
-    let pool = Pool::builder(manager).max_size(size).post_create(prepare);
+    let pool = deadpool_postgres::Pool::builder(manager)
+        .max_size(size)
+        .post_create(prepare);
     let pool = pool.build().map_err(unusable)?;
     try_join_all((0..size).map(|_| pool.get()))
         .await

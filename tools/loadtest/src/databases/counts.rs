@@ -1,0 +1,44 @@
+//! Counts what the application and the agents send to each database for one transaction.
+
+use covenant_kit::exit::Failure;
+use covenant_kit::object::Object;
+
+use super::sides::{Application, Side};
+use super::stores::Stores;
+use super::tap::Tap;
+use crate::postgres::{Caller, DATABASES};
+use crate::servers::Servers;
+
+/// The transactions of each side. The lowest counts stand, because connecting, preparing statements and sweeping only add.
+const TRANSACTIONS: u64 = 20;
+
+/// Runs one transaction at a time, with a coordinator and pools of its own, and returns a row for each side and database.
+pub(super) async fn count(stores: &mut Stores) -> Result<Vec<Object>, Failure> {
+    let (own, of_agents) = (stores.taps()?, stores.taps()?);
+    let databases = [0, 1].map(|at| (DATABASES[at], of_agents[at].url.clone()));
+    let coordinator = Servers::with_databases(databases, &["--no-deadlock-detection"]).await?;
+    let urls = own.each_ref().map(|tap| tap.url.clone());
+    let application = Application::connect(urls, &coordinator.all[0].url, 1).await?;
+    let mut rows = Vec::new();
+    for side in Side::ALL {
+        let (caller, mut lowest) = (application.caller(side), [[u64::MAX; 4]; 2]);
+        for number in 0..TRANSACTIONS {
+            caller.transfer(number, 0).await?;
+            for (at, lowest) in lowest.iter_mut().enumerate() {
+                let counts = [&own[at], &of_agents[at]].map(Tap::take).concat();
+                *lowest = std::array::from_fn(|which| lowest[which].min(counts[which]));
+            }
+        }
+        stores.check(side, TRANSACTIONS).await?;
+        rows.extend(lowest.into_iter().zip(stores.kinds()).map(|(counts, server)| {
+            Object::default()
+                .with("side", side.name())
+                .with("database", server)
+                .with("statements", counts[0])
+                .with("round_trips", counts[1])
+                .with("agent_statements", counts[2])
+                .with("agent_round_trips", counts[3])
+        }));
+    }
+    Ok(rows)
+}
