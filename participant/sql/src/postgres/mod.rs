@@ -79,8 +79,8 @@ impl Postgres {
     }
 
     /// Prepares a statement, or takes it from this connection's cache. It is valid only on this connection. Through PgBouncer
-    /// this needs `max_prepared_statements`. On a connection with cached statements the library prepares its own too, which
-    /// makes every transaction cheaper.
+    /// this needs `max_prepared_statements`. In a branch that uses it the library prepares its own statements too, which
+    /// makes the transaction cheaper.
     pub async fn prepare_cached(&self, sql: &str) -> Result<Statement, Error> {
         let text = &Text::default();
         statement!(self.0, text, |session: PostgresSession| session

@@ -3,6 +3,8 @@
 //! The opening statements travel with the application's first one, but never so that it could run if `BEGIN` fails. They
 //! are in the same message as a simple query, and are pipelined with the parsing of any other statement.
 
+mod steps;
+
 use std::time::Duration;
 
 use covenant_agent::xa::XaId;
@@ -13,10 +15,10 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{NoTls, Row, SimpleQueryMessage, SimpleQueryRow, Statement};
 
 use super::errors::{ENDED, code, describe, ended_by_application, failure, is_refusal, own_failure};
-use super::limits::{self, Limits};
-use super::own::{self, Own};
+use super::limits::Limits;
+use super::own::{self, Own, Sender};
 use super::source::Source;
-use super::statements::{self, AFTER_CLAIM, BEGIN, OPEN};
+use super::statements::{BEGIN, OPEN};
 use crate::Error;
 use crate::session::{Harm, Plan, Pool, ROLLBACK_WAIT, Session, Vote};
 use crate::text::Text;
@@ -50,6 +52,7 @@ impl Pool for deadpool_postgres::Pool {
                 limited: Limited::No,
                 has_written: false,
                 has_snapshot: false,
+                prepares: false,
                 last_writer: None,
             };
             Ok(Box::new(session) as Box<dyn Session>)
@@ -80,6 +83,9 @@ pub(super) struct PostgresSession {
     limited: Limited,
     has_written: bool,
     has_snapshot: bool,
+    /// Whether the application has used `prepare_cached` in this branch. The library's prepared statements then need nothing
+    /// of a pooler, or of the pool's recycling, that the application's do not need too.
+    prepares: bool,
     /// The last statement from `prepare_cached` that returns the rows which it changes.
     last_writer: Option<Statement>,
 }
@@ -144,8 +150,12 @@ impl PostgresSession {
 
     pub(super) async fn prepare_cached(&mut self, sql: &str) -> Result<Statement, Error> {
         let (source, text) = (Source::Text(sql), &Source::Text(sql).text());
-        let (opening, client) = (self.before(text).await?, self.client());
-        let result = own::send_with(client, &opening, client.prepare_cached(sql)).await;
+        self.prepares = true;
+        let opening = self.before(text).await?;
+        let result = self
+            .own()
+            .send_with(&opening, self.client().prepare_cached(sql))
+            .await;
         let (_, statement) = self.ran(result, |_| false)?;
         if source.writes(text) && !statement.columns().is_empty() {
             self.last_writer = Some(statement.clone());
@@ -201,6 +211,11 @@ impl PostgresSession {
             .expect("a session has its connection until it is dropped")
     }
 
+    fn own(&self) -> Sender<'_> {
+        let (client, prepares) = (self.client(), self.prepares);
+        Sender { client, prepares }
+    }
+
     fn writes(&self, source: Source<'_>, text: &Text<'_>) -> bool {
         // Only the clones of a statement share its columns.
         let is_last = matches!((source, &self.last_writer),
@@ -239,7 +254,7 @@ impl PostgresSession {
         // A branch with a snapshot is open, so nothing needs to wait for the answer.
         if self.has_snapshot {
             return match self.lacking() {
-                Some(limits) => limits.select().send_ahead(self.client()).await,
+                Some(limits) => self.own().send_ahead(&limits.select()).await,
                 None => Ok(()),
             };
         }
@@ -286,7 +301,7 @@ impl PostgresSession {
                 Source::Prepared(statement) => Ok(statement.clone()),
             }
         };
-        let result = own::send_with(self.client(), &opening, parse).await;
+        let result = self.own().send_with(&opening, parse).await;
         Ok(self.ran(result, |_| false)?.1)
     }
 
@@ -298,66 +313,6 @@ impl PostgresSession {
         let value = result.map_err(|error| failure(&self.plan.database, error))?;
         self.has_written = self.has_written || has_written(&value);
         Ok(value)
-    }
-
-    /// Returns whether the branch is prepared. One that is not may still be open.
-    async fn try_prepare(&mut self, always: bool) -> Result<bool, tokio_postgres::Error> {
-        let (gid, mut all) = (self.plan.id.for_postgres(), self.opening());
-        let mut needs_proof = always || self.has_written;
-        if !needs_proof {
-            all.push(statements::proof_if_written(&self.plan));
-            let answer = own::send(self.client(), &std::mem::take(&mut all)).await?;
-            let is_true = |column| answer.get(column).and_then(Option::as_deref) == Some("true");
-            let [has_proof, wrote_elsewhere, holds_locks, is_standby] = [0, 1, 2, 3].map(is_true);
-            needs_proof = wrote_elsewhere || holds_locks && !self.plan.is_root;
-            if !needs_proof && !has_proof {
-                if !self.plan.is_root {
-                    self.end_reader(&gid, is_standby).await?;
-                }
-                return Ok(false);
-            }
-        }
-        all.extend(needs_proof.then(|| statements::proof(&self.plan, own::are_prepared(self.client()))));
-        // After a failed proof, this only rolls back.
-        all.push(Own::Command(format!("PREPARE TRANSACTION '{gid}'").into()));
-        own::send(self.client(), &all).await?;
-        self.is_open = false;
-        Ok(true)
-    }
-
-    async fn try_claim(
-        &mut self,
-        key: &str,
-        wait: Duration,
-    ) -> Result<Option<String>, tokio_postgres::Error> {
-        let mut all = self.opening();
-        all.push(limits::for_claim(wait));
-        if own::are_prepared(self.client()) {
-            all.push(statements::claim_if_free(&self.plan, key));
-            if !own::send(self.client(), &std::mem::take(&mut all))
-                .await?
-                .is_empty()
-            {
-                return Ok(None);
-            }
-        }
-        let (before, claim) = (own::text(&all), statements::claim(&self.plan, key));
-        let sql = format!("{before}{claim}; SELECT {AFTER_CLAIM}");
-        let answer = self.client().simple_query(&sql).await?;
-        let earlier = rows(&answer).nth_back(1).and_then(|row| row.get(0));
-        Ok(earlier.map(str::to_owned))
-    }
-
-    /// A called service never learns the outcome. Only PREPARE TRANSACTION tells whether the rollback loses a notification.
-    async fn end_reader(&mut self, gid: &str, is_standby: bool) -> Result<(), tokio_postgres::Error> {
-        if is_standby {
-            self.send("ROLLBACK").await?;
-        } else {
-            self.send(&format!("PREPARE TRANSACTION '{gid}'")).await?;
-            self.send(&format!("ROLLBACK PREPARED '{gid}'")).await?;
-        }
-        self.is_open = false;
-        Ok(())
     }
 
     async fn leave(&mut self) {

@@ -119,7 +119,10 @@ impl Shop {
             ids.push(tx.id().to_owned());
             async move {
                 let insert = insert(key, tx.id());
-                tx.postgres(ORDERS).await?.batch_execute(&insert).await?;
+                let orders = tx.postgres(ORDERS).await?;
+                // With this, the library prepares its own statements, and the restores replace their tables.
+                orders.prepare_cached("SELECT").await?;
+                orders.batch_execute(&insert).await?;
                 tx.mysql(STOCK).await?.query_drop(&insert).await?;
                 Ok::<_, Error>(())
             }

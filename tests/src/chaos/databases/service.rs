@@ -184,7 +184,12 @@ impl Bank {
                 format!("INSERT INTO entry VALUES ('{key}', {amount}, {account}, '{id}', {number})"),
             ] {
                 if *is_postgres {
-                    tx.postgres(name).await?.batch_execute(&sql).await?;
+                    let connection = tx.postgres(name).await?;
+                    // The library prepares its own statements only in a branch that does.
+                    if random(2) == 0 {
+                        connection.prepare_cached("SELECT").await?;
+                    }
+                    connection.batch_execute(&sql).await?;
                 } else {
                     tx.mysql(name).await?.query_drop(&sql).await?;
                 }

@@ -252,9 +252,11 @@ async fn a_branch_works_through_pgbouncer(databases: &Databases) -> Result<()> {
         .build()?;
     let before = counts(databases).await?;
     let keys = Vec::from_iter((0..6).map(|number| format!("pooled-{number}")));
-    for result in join_all(keys.iter().map(|key| covenant.run(key, sell))).await {
+    for result in join_all(keys.iter().map(|key| covenant.run(key, sell_as_text))).await {
         result?;
     }
-    selling(&covenant).await?.rollback().await?;
+    let tx = covenant.begin();
+    sell_as_text(tx.clone()).await?;
+    tx.rollback().await?;
     settles(databases, (before.0 + 6, before.1 + 6)).await
 }

@@ -101,18 +101,25 @@ async fn no_statement_runs_if_begin_fails(databases: &Databases) -> Result<()> {
     let pool = postgres_pool(&databases.orders.url_at(proxy.address()))?;
     pool.resize(1);
     let prepared = pool.get().await?.prepare_cached(INSERT).await?;
-    let covenant = without_pools(databases).postgres(ORDERS, pool).build()?;
-    for way in 0..3 {
+    let covenant = without_pools(databases)
+        .postgres(ORDERS, pool)
+        .keys_in(ORDERS)
+        .build()?;
+    for way in 0..4 {
         let tx = covenant.begin();
         let orders = tx.postgres(ORDERS).await?;
         let result = match way {
             0 => orders.execute(&prepared, &[]).await.map(drop),
             1 => orders.execute(INSERT, &[]).await.map(drop),
+            2 => orders.prepare_cached(INSERT).await.map(drop),
             _ => orders.batch_execute(INSERT).await,
         };
         fails(result, &["42601"])?;
         fails(order(&tx).await, &["STATEMENT_FAILED"])?;
     }
+    fails(covenant.begin_with_key("unbegun").await, &["42601"])?;
+    let keys = "SELECT count(*) FROM covenant_agent.key WHERE key = 'unbegun'";
+    assert_eq!(databases.orders.number(keys).await?, 0);
     settles(databases, (0, 0)).await
 }
 

@@ -6,6 +6,7 @@ mod faults;
 mod nested;
 mod services;
 mod single;
+mod statements;
 
 use std::fmt::Debug;
 
@@ -13,6 +14,7 @@ use covenant_sql::{Builder, Covenant, Error, Event, MAX_TIMEOUT, Transaction};
 use covenant_tests::databases::{Databases, ORDERS, STOCK, Setup};
 use covenant_tests::prelude::*;
 
+const INSERT_ORDER: &str = "INSERT INTO orders (item) VALUES ($1) RETURNING id";
 const TAKE_PEN: &str = "UPDATE stock SET n = n - 1 WHERE item = 'pen'";
 const ORDERS_TABLE: &str =
     "CREATE TABLE orders (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, item text NOT NULL)";
@@ -42,15 +44,21 @@ fn builder(databases: &Databases) -> Result<Builder> {
         .keys_in(ORDERS))
 }
 
-/// Inserts an order, and returns its id.
+/// Inserts an order with a cached statement, and returns its id.
 async fn order(tx: &Transaction) -> Result<i64, Error> {
-    let insert = "INSERT INTO orders (item) VALUES ($1) RETURNING id";
-    Ok(tx
+    let orders = tx.postgres(ORDERS).await?;
+    let insert = orders.prepare_cached(INSERT_ORDER).await?;
+    Ok(orders.query_one(&insert, &[&"pen"]).await?.get(0))
+}
+
+/// As [`sell`], and the library sends only text.
+async fn sell_as_text(tx: Transaction) -> Result<i64, Error> {
+    let order = tx
         .postgres(ORDERS)
         .await?
-        .query_one(insert, &[&"pen"])
-        .await?
-        .get(0))
+        .query_one(INSERT_ORDER, &[&"pen"])
+        .await?;
+    take(&tx).await.map(|_| order.get(0))
 }
 
 async fn take(tx: &Transaction) -> Result<u64, Error> {
