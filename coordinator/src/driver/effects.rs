@@ -98,6 +98,7 @@ impl Driver {
                 .transactions
                 .unconfirmed
                 .track(outcome, None, Some(&self.machine)),
+            Record::End(xid) => drop(self.transactions.visible.remove(xid)),
             // An older version would tell a committed attempt to abort once its outcome had expired.
             Record::Collecting(_) => self
                 .storage

@@ -11,8 +11,10 @@ pub(crate) mod send_queue;
 pub(crate) mod sessions;
 pub(crate) mod unconfirmed;
 
-use covenant_rules::Millis;
+use std::collections::BTreeSet;
+
 use covenant_rules::coordinator::RequestId;
+use covenant_rules::{Millis, Name, Xid};
 use foldhash::HashMap;
 
 use crate::{Error, config};
@@ -27,6 +29,8 @@ pub(crate) struct Transactions {
     pub(crate) unconfirmed: UnconfirmedAborts,
     /// Who waits for the machine's reply to each request.
     pub(crate) callers: HashMap<RequestId, Caller>,
+    /// For commits that have not ended, the databases that have said that they are visible.
+    pub(crate) visible: HashMap<Xid, BTreeSet<Name>>,
     last_request: RequestId,
     /// The default deadline of a transaction, and the longest.
     pub(crate) deadline_ms: (Millis, Millis),
@@ -39,6 +43,7 @@ impl Transactions {
             expiring: true,
             unconfirmed: UnconfirmedAborts::default(),
             callers: HashMap::default(),
+            visible: HashMap::default(),
             last_request: 0,
             deadline_ms: (config.default_deadline_ms, config.max_deadline_ms),
         }

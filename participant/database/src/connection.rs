@@ -8,6 +8,7 @@ use covenant_rules::Decision;
 use mysql_async::prelude::Queryable;
 
 use crate::prepared::Prepared;
+use crate::reads::{Listed, Proofs};
 use crate::{Checked, Error, mysql, postgres};
 
 /// How long the agent waits for any answer of the database. After that the result is unknown, and the session ends.
@@ -15,16 +16,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long it waits for the write that tests the database.
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// The columns of an agent's row of marks.
-pub(crate) const START: &str =
-    "incarnation, bits, log_position, low_counter, low_seq, promised_counter, promised_seq";
-
-/// For each branch, whether it is prepared and, if so, whether this login may finish it.
-pub(crate) type Listed = Vec<Option<bool>>;
-
-/// The four numbers of an agent's marks, and the ids of proofs, from one snapshot.
-pub(crate) type Proofs = ([u64; 4], Vec<String>);
 
 /// The address of a database.
 pub struct Database {
@@ -213,7 +204,7 @@ impl Connection {
         }
     }
 
-    /// Reads the [`START`] columns of an agent's row, and then finds these branches, in one round trip.
+    /// Reads the [`START`](crate::reads::START) columns of an agent's row, and then finds these branches, in one round trip.
     pub(crate) async fn look(
         &mut self,
         key: [&str; 2],

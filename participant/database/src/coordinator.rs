@@ -286,13 +286,18 @@ impl Coordinator {
             .map(drop)
     }
 
+    /// Also returns whether the coordinator gives early answers.
     pub(crate) async fn join(
         &self,
         frames: mpsc::Receiver<v1::JoinRequest>,
-    ) -> Result<Streaming<v1::JoinResponse>, Error> {
+    ) -> Result<(Streaming<v1::JoinResponse>, bool), Error> {
         let mut service = ParticipantServiceClient::new(self.channel.clone());
-        self.call(service.join(self.request(ReceiverStream::new(frames))))
-            .await
+        let join = async {
+            let response = service.join(self.request(ReceiverStream::new(frames))).await?;
+            let answers_early = response.metadata().contains_key(xa::EARLY_HEADER);
+            Ok(response.map(|stream| (stream, answers_early)))
+        };
+        self.call(join).await
     }
 
     pub(crate) async fn attend(

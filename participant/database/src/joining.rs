@@ -59,6 +59,8 @@ pub(crate) struct Joined {
     pub(crate) instance: Vec<Vec<String>>,
     pub(crate) outbound: mpsc::Sender<JoinRequest>,
     pub(crate) inbound: Streaming<JoinResponse>,
+    /// Whether the coordinator can answer a caller before the acknowledgement.
+    pub(crate) answers_early: bool,
     /// The frame with the Welcome, which may also carry messages.
     pub(crate) first: JoinResponse,
 }
@@ -101,7 +103,7 @@ pub(crate) async fn join(
         ..JoinRequest::default()
     };
     outbound.try_send(greeting).expect("a new channel has room");
-    let mut inbound = coordinator.join(frames).await?;
+    let (mut inbound, answers_early) = coordinator.join(frames).await?;
     let welcomed = tokio::time::timeout(CALL_TIMEOUT, coordinator.next(&mut inbound)).await;
     let first = welcomed.map_err(|_| Error::Coordinator("it did not answer Hello".into()))??;
     let welcome = first
@@ -138,6 +140,7 @@ pub(crate) async fn join(
         instance,
         outbound,
         inbound,
+        answers_early,
         first,
     })
 }

@@ -37,6 +37,7 @@ mod own;
 mod postgres;
 mod prepared;
 mod problem;
+mod reads;
 mod report;
 mod session;
 mod supervisor;

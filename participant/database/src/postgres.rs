@@ -12,6 +12,7 @@ use tokio_postgres::SimpleQueryMessage;
 
 use crate::prepared::Prepared;
 use crate::{Checked, Error, Problem};
+use branches::Hints;
 
 const SCHEMA: Schema = Schema {
     name: "covenant_agent",
@@ -45,7 +46,7 @@ const RIGHTS_ON_WAITS: &str = "
 pub(crate) struct Server {
     connector: Connector,
     check: Arc<Check>,
-    place_of_marks: Arc<Mutex<Option<String>>>,
+    hints: Arc<Mutex<Hints>>,
 }
 
 impl Server {
@@ -63,7 +64,7 @@ impl Server {
         Ok(Self {
             connector: Connector::new(url).map_err(unusable)?,
             check: Check::new(Purpose::Agent).into(),
-            place_of_marks: Arc::default(),
+            hints: Arc::default(),
         })
     }
 
@@ -132,8 +133,7 @@ impl Server {
             check: self.check.clone(),
             cancelled_waits: (counter.load(Ordering::SeqCst), counter),
             has_standbys: false,
-            place_of_marks: self.place_of_marks.clone(),
-            preparer: Mutex::default(),
+            hints: self.hints.clone(),
         }
     }
 }
@@ -144,10 +144,7 @@ pub(crate) struct Connection {
     /// How many waits for a standby had been cancelled when it was opened, and the counter of all connections.
     cancelled_waits: (u64, Arc<AtomicU64>),
     pub(crate) has_standbys: bool,
-    /// The `ctid` at which any connection last found the agent's row.
-    place_of_marks: Arc<Mutex<Option<String>>>,
-    /// The role that prepared the last branch, quoted, if the agent had to become it.
-    preparer: Mutex<Option<String>>,
+    hints: Arc<Mutex<Hints>>,
 }
 
 impl Connection {

@@ -10,13 +10,14 @@ use covenant_agent::{BranchId, Marks};
 use covenant_rules::{Floor, Incarnation, Lineage, Lsn, UnixMillis};
 
 use crate::Error;
-use crate::connection::{Connection, Listed, START};
+use crate::connection::Connection;
+use crate::reads::{Listed, START};
 
 /// The most proofs that one statement deletes.
 const DELETE_CHUNK: usize = 500;
 
 /// The most overdue proofs that one sweep reads, newest first.
-const MAX_SCANNED_PROOFS: usize = 100_000;
+pub(crate) const MAX_SCANNED_PROOFS: usize = 100_000;
 
 /// The rows of one agent for one coordinator log.
 #[derive(Clone, Copy)]

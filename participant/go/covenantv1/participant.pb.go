@@ -88,7 +88,8 @@ type JoinRequest struct {
 	// In processing order.
 	Messages []*ParticipantMessage `protobuf:"bytes,2,rep,name=messages,proto3" json:"messages,omitempty"`
 	// Attempts for which ABORT arrived in this session, and which now hold nothing at the participant; at most 1024. No
-	// decision depends on this: it only tells callers and operators that the abort has been carried out.
+	// decision depends on this: it only tells callers and operators that the abort has been carried out. A database's agent
+	// also lists the commits that are visible and not acknowledged yet, if their caller wants an early answer.
 	Released []*Xid `protobuf:"bytes,3,rep,name=released,proto3" json:"released,omitempty"`
 	// Only with Hello: this participant confirms every ABORT in `released`.
 	ConfirmsAborts bool `protobuf:"varint,4,opt,name=confirms_aborts,json=confirmsAborts,proto3" json:"confirms_aborts,omitempty"`

@@ -33,7 +33,8 @@ const (
 	Wait_WAIT_UNSPECIFIED Wait = 0
 	// As soon as the decision is durable.
 	Wait_WAIT_DECIDED Wait = 1
-	// When every branch is resolved.
+	// When every branch is resolved. A database whose list ends with "early" may only have made its commit visible, and the
+	// transaction is then still COMMITTING.
 	Wait_WAIT_COMPLETED Wait = 2
 )
 

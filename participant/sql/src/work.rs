@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use covenant_agent::BranchId;
-use covenant_agent::xa::{MAX_LISTED_BRANCHES, MAX_LISTS_BYTES, read_list, with_key, with_tree, write_list};
+use covenant_agent::xa::{
+    MAX_LISTED_BRANCHES, MAX_LISTS_BYTES, read_list, with_early, with_key, with_tree, write_list,
+};
 use covenant_client::{MAX_BRANCHES, MAX_OPERATION_BYTES};
 use covenant_proto::v1::{Branch, Event, Receipt, Tree};
 use covenant_rules::is_branch_list;
@@ -191,6 +193,21 @@ pub(crate) fn attach_key(parts: &mut [Branch], database: &str, key: &str, tree: 
     }
     if let Some(part) = parts.iter_mut().find(|part| part.participant == database) {
         part.operation = with_key(&String::from_utf8_lossy(&part.operation), key).into();
+    }
+}
+
+/// Asks for the answer as soon as the branches are visible, unless the lists have no room for that.
+pub(crate) fn attach_early(parts: &mut [Branch]) {
+    let lists = Vec::from_iter(parts.iter_mut().filter(|part| is_branch_list(&part.operation)));
+    let early = Vec::from_iter(
+        lists
+            .iter()
+            .map(|part| with_early(&String::from_utf8_lossy(&part.operation))),
+    );
+    if early.iter().map(String::len).sum::<usize>() <= MAX_LISTS_BYTES {
+        for (part, list) in lists.into_iter().zip(early) {
+            part.operation = list.into();
+        }
     }
 }
 

@@ -33,6 +33,12 @@ const TREE_MARK: &str = " tree:";
 /// agents read nothing.
 const KEY_MARK: &str = " key:";
 
+/// The last word of a list whose caller wants an early answer. It too comes only after [`TREE_MARK`].
+const EARLY_MARK: &str = " early";
+
+/// The header with which a coordinator tells a joining agent that it gives early answers.
+pub const EARLY_HEADER: &str = "covenant-early-answers";
+
 /// The most bytes of a business key.
 pub const MAX_KEY_BYTES: usize = 255;
 
@@ -227,6 +233,19 @@ pub fn read_key(operation: &[u8]) -> Option<String> {
     ((1..=MAX_KEY_BYTES).contains(&key.len()) && !key.contains('\0')).then_some(key)
 }
 
+/// Appends the wish for an early answer (A24) to a list, which may have a tree and a key.
+#[must_use]
+pub fn with_early(list: &str) -> String {
+    let tree = if list.contains(TREE_MARK) { "" } else { TREE_MARK };
+    format!("{list}{tree}{EARLY_MARK}")
+}
+
+/// Whether the caller may be answered once this list's branches are visible, before their proofs are read.
+#[must_use]
+pub fn is_early(operation: &[u8]) -> bool {
+    operation.starts_with(BRANCH_LIST_PREFIX.as_bytes()) && operation.ends_with(EARLY_MARK.as_bytes())
+}
+
 /// Whether the root of the transaction prepared this branch, so that every commit lists it. Any other branch may be
 /// left from a call that the transaction dropped.
 #[must_use]
@@ -331,6 +350,25 @@ mod tests {
         for wrong in ["", "a\0", &"k".repeat(MAX_KEY_BYTES + 1)] {
             assert_eq!(read_key(with_key(list, wrong).as_bytes()), None);
         }
+    }
+
+    #[test]
+    fn the_wish_for_an_early_answer_comes_last_and_changes_nothing_else() {
+        let (list, id) = (vector("list"), vector("transaction_id"));
+        assert_eq!(with_early(list), vector("early_list"));
+        for before in [list.into(), with_tree(list, b"tree"), with_key(list, " early")] {
+            let (before, after) = (before.as_bytes(), with_early(&before).into_bytes());
+            assert!(is_early(&after) && !is_early(before));
+            let read = |operation| {
+                (
+                    read_list(id, operation),
+                    read_tree(operation),
+                    read_key(operation),
+                )
+            };
+            assert_eq!(read(&after), read(before));
+        }
+        assert!(!is_early(b"pay early"));
     }
 
     #[test]

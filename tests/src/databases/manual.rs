@@ -1,7 +1,7 @@
 //! Plays an application without a library, by docs/reference/sql-branches.md, so that a test can stop at any step.
 
 use covenant_agent::BranchId;
-use covenant_agent::xa::{MAX_NUMBER, ROOT_BITS, Tag, XaId, with_key, write_list};
+use covenant_agent::xa::{MAX_NUMBER, ROOT_BITS, Tag, XaId, with_early, with_key, write_list};
 use covenant_client::v1::database_service_client::DatabaseServiceClient;
 use covenant_client::{Branch, Client, Outcome, Transaction, UnixMillis, Wait, bounded, unix_now, v1};
 use covenant_rules::{Lineage, TransactionId};
@@ -27,6 +27,8 @@ pub struct Manual {
     pub is_root: bool,
     /// A business key, which the first branch claims.
     pub key: Option<String>,
+    /// Whether its lists ask for an early answer.
+    pub is_early: bool,
     /// The coordinator that it calls.
     pub client: Client,
 }
@@ -62,6 +64,7 @@ impl Manual {
             operations: Vec::new(),
             is_root: true,
             key: None,
+            is_early: false,
             client: client.clone(),
         })
     }
@@ -120,9 +123,10 @@ impl Manual {
         for (database, list) in lists {
             let list = write_list(&list).context("a bad list")?;
             let key = self.key.as_ref().filter(|_| self.branches[0].0 == database);
+            let list = key.map_or(list.clone(), |key| with_key(&list, key));
             branches.push(Branch::new(
                 database,
-                key.map_or(list.clone(), |key| with_key(&list, key)),
+                if self.is_early { with_early(&list) } else { list },
             ));
         }
         Ok(Transaction {

@@ -33,8 +33,8 @@ async fn a_short_bench_measures_every_side_and_leaves_nothing() -> Result<()> {
     for figure in ["ratios.0.rate", "ratios.0.database_cpu"] {
         ensure!(report.number(figure)? > 0.0, "{report}");
     }
-    // BEGIN, the mark of the branch, its limits, the UPDATE, the proof and the prepare. The agent looks, commits and reads.
-    let expected = [[6, 3, 3, 2], [4, 3, 0, 0], [4, 2, 0, 0]];
+    // BEGIN, the mark of the branch, its limits, the UPDATE, the proof and the prepare. The agent looks and commits.
+    let expected = [[6, 3, 2, 2], [4, 3, 0, 0], [4, 2, 0, 0]];
     assert_eq!(counts(&report)?, expected.map(|side| [side; 2]).concat());
     Ok(())
 }

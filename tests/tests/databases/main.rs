@@ -3,6 +3,7 @@
 //! They use PostgreSQL and MariaDB. `tests/mysql-versions` runs them with MySQL in the place of MariaDB.
 
 mod agent;
+mod agent_cost;
 mod agent_setup;
 mod bench;
 mod chaos;

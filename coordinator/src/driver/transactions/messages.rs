@@ -35,6 +35,9 @@ impl Driver {
                         return;
                     }
                 }
+                for xid in &released {
+                    self.note_visible(session, *xid);
+                }
                 self.confirm_aborts(session, released);
             }
             FromSession::Left(error) => {
@@ -71,11 +74,18 @@ impl Driver {
                 .unconfirmed
                 .track(outcome, Some(&inquirer.name), None);
         }
+        let acknowledged = match message {
+            ToCoordinator::Ack(xid) => Some(xid),
+            _ => None,
+        };
         self.step(Event::Message {
             session,
             message,
             known,
         });
+        if let Some(xid) = acknowledged {
+            self.answer_if_visible(xid);
+        }
         Ok(())
     }
 

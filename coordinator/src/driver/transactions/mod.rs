@@ -1,4 +1,5 @@
 //! Gives callers' requests and participants' messages to the transaction machine.
 
+mod early;
 mod messages;
 mod requests;

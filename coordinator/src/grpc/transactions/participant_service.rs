@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use covenant_agent::xa::EARLY_HEADER;
 use covenant_codec::{frame, ids};
 use covenant_net::{Peer, Role, Visitor};
 use covenant_proto::frames::FrameStream;
@@ -23,7 +24,7 @@ use crate::refusal::{self, invalid};
 use crate::transactions::send_queue::{self, SendQueue};
 use crate::transactions::sessions::{FromSession, Session};
 
-/// The most aborts that one frame confirms.
+/// The most attempts that one frame releases.
 const MAX_RELEASED: usize = 1_024;
 
 pub(crate) struct ParticipantApi {
@@ -50,7 +51,9 @@ impl ParticipantService for ParticipantApi {
         let stream = reader.send_queue.stream();
         // The session outlives this handler.
         tokio::spawn(reader.run(request.into_inner()));
-        Ok(Response::new(stream))
+        let mut response = Response::new(stream);
+        response.metadata_mut().insert(EARLY_HEADER, 1.into());
+        Ok(response)
     }
 }
 

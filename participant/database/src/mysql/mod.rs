@@ -12,8 +12,8 @@ use covenant_agent::xa::XaId;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row, Value, from_row};
 
-use crate::connection::{Listed, Proofs, START};
 use crate::prepared::Prepared;
+use crate::reads::{Listed, Proofs, START};
 use crate::{Error, Problem};
 pub(crate) use address::Address;
 pub(crate) use check::{check, check_again, rights_on_waits};

@@ -3,7 +3,7 @@
 //! Each takes one round trip, and is prepared if it has a plan.
 
 use std::collections::HashMap;
-use std::sync::{LazyLock, PoisonError};
+use std::sync::{LazyLock, MutexGuard, PoisonError};
 
 use covenant_agent::xa::XaId;
 use covenant_postgres::sql::query;
@@ -14,7 +14,7 @@ use tokio_postgres::types::ToSql;
 
 use super::Connection;
 use crate::Error;
-use crate::connection::{Listed, Proofs};
+use crate::reads::{Listed, Proofs};
 
 const FIND_PREPARED: &str = "
     SELECT gid, CASE WHEN owner = current_user THEN true ELSE coalesce(pg_has_role(session_user, owner,
@@ -66,22 +66,34 @@ impl WithMarks {
     }
 }
 
+/// What the connections have found last. A wrong hint costs only a further round trip.
+#[derive(Default)]
+pub(super) struct Hints {
+    /// The `ctid` of the agent's row.
+    place: Option<String>,
+    /// The role that prepared a branch, quoted, if the agent had to become it.
+    preparer: Option<String>,
+}
+
 impl Connection {
+    fn hints(&self) -> MutexGuard<'_, Hints> {
+        self.hints.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     async fn with_marks(
         &self,
         statement: &WithMarks,
         first: &(dyn ToSql + Sync),
         [tag, log]: [&str; 2],
     ) -> Result<Vec<Row>, Error> {
-        let known = || self.place_of_marks.lock().unwrap_or_else(PoisonError::into_inner);
         let place_in = |rows: &[Row]| rows.first().and_then(|row| row.get::<_, Option<String>>(0));
-        let (place, mut rows) = (known().clone(), Vec::new());
+        let (place, mut rows) = (self.hints().place.clone(), Vec::new());
         if let Some(place) = place {
             rows = query(&self.client, &statement.by_place, &[first, &tag, &log, &place]).await?;
         }
         if place_in(&rows).is_none() {
             rows = query(&self.client, &statement.by_key, &[first, &tag, &log]).await?;
-            *known() = place_in(&rows);
+            self.hints().place = place_in(&rows);
         }
         self.check_replicated().map(|()| rows)
     }
@@ -122,8 +134,7 @@ impl Connection {
     pub(crate) async fn finish(&self, verb: &str, id: &XaId) -> Result<bool, Error> {
         let gid = id.for_postgres();
         let statement = format!("{verb} PREPARED '{gid}'");
-        let known = || self.preparer.lock().unwrap_or_else(PoisonError::into_inner);
-        let role = known().clone();
+        let role = self.hints().preparer.clone();
         let mut result = self.run_as(role, &statement).await?;
         // A member of the preparing role must become that role first.
         if result
@@ -136,7 +147,7 @@ impl Connection {
                 .await?
                 .first()
                 .map(|row| row.get(0));
-            known().clone_from(&role);
+            self.hints().preparer.clone_from(&role);
             result = self.run_as(role, &statement).await?;
         }
         self.check_replicated()?;

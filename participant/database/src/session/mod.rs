@@ -3,6 +3,7 @@
 //! Its inputs, all in one `select`, are the coordinator's frames, the results of its own requests, the commands of
 //! operators and applications, and the timers for sweeps and retries. The loop never awaits anything else.
 
+mod commits;
 mod health;
 mod pool;
 mod progress;
@@ -31,6 +32,7 @@ use crate::coordinator::{Coordinator, Log};
 use crate::joining::Joined;
 use crate::report::Reporter;
 use crate::{Database, Error};
+use commits::Commits;
 use progress::Progress;
 use requests::{Lane, Queue};
 use sweeps::Sweeps;
@@ -57,6 +59,8 @@ enum Done {
     Answers(Option<Lane>, Vec<Task>, Result<Vec<Answer>, Error>),
     /// Whether the task's branches are certainly no longer prepared, and perhaps their proofs, which were read after that.
     Finished(Task, Result<(bool, Option<Answer>), Error>),
+    /// The proofs that no caller waits for are read now.
+    ProofsDue,
     Scanned(Result<Scan, Error>),
     Log(Result<Log, Error>),
     Sent(Result<(), Error>),
@@ -75,12 +79,10 @@ struct Session<'a> {
     lanes: [Queue; 3],
     /// The highest mark that a job wants promised.
     to_promise: Floor,
-    /// How many tasks are finishing their branches.
-    finishing: usize,
-    /// The task whose next look at the prepared transactions is not needed, and the answer about its proofs.
-    gone: Option<(Task, Option<Answer>)>,
-    /// The lists from PREPARE. An attempt has one operation, so its COMMIT record has the same list.
-    lists: BTreeMap<Xid, Vec<BranchId>>,
+    commits: Commits,
+    /// The lists from PREPARE. An attempt has one operation, so its COMMIT record has the same list. Each says whether its
+    /// caller wants an early answer.
+    lists: BTreeMap<Xid, (Vec<BranchId>, bool)>,
     /// The attempts whose list is being fetched from their COMMIT record.
     fetching: BTreeSet<Xid>,
     unsent: Vec<v1::ParticipantMessage>,
@@ -118,8 +120,8 @@ pub(crate) async fn run(
         running: FuturesUnordered::new(),
         lanes: Default::default(),
         to_promise: Floor::default(),
-        finishing: 0,
-        gone: None,
+        // In MariaDB an OK proves nothing.
+        commits: Commits::new(joined.answers_early && database.mysql().is_none()),
         lists: BTreeMap::new(),
         fetching: BTreeSet::new(),
         unsent: Vec::new(),
@@ -209,11 +211,15 @@ impl<'a> Session<'a> {
     }
 
     fn send(&mut self, outbound: &mpsc::Sender<JoinRequest>) -> Result<(), Error> {
-        while !self.unsent.is_empty() {
+        while !self.unsent.is_empty() || !self.commits.visible.is_empty() {
+            let visible = &mut self.commits.visible;
             let frame = JoinRequest {
                 messages: self
                     .unsent
                     .drain(..self.unsent.len().min(MAX_FRAME_MESSAGES))
+                    .collect(),
+                released: (visible.drain(..visible.len().min(MAX_FRAME_MESSAGES)))
+                    .map(ids::xid)
                     .collect(),
                 ..JoinRequest::default()
             };
@@ -255,7 +261,8 @@ impl<'a> Session<'a> {
                 ..
             } => {
                 let branches = xa::read_list(transaction_id.as_str(), &operation).unwrap_or_default();
-                self.lists.insert(xid, branches.clone());
+                self.lists
+                    .insert(xid, (branches.clone(), xa::is_early(&operation)));
                 self.step(Event::Prepare {
                     xid,
                     transaction_id,
@@ -271,7 +278,7 @@ impl<'a> Session<'a> {
                     );
                 }
                 None => {}
-                branches => self.step(Event::Commit { xid, branches }),
+                Some((branches, is_early)) => self.commit(xid, branches, is_early),
             },
             ToParticipant::Abort(xid) => {
                 self.lists.remove(&xid);
@@ -318,13 +325,10 @@ impl<'a> Session<'a> {
                 }
             }
             Done::Finished(task, result) => {
-                self.finishing -= 1;
                 let result = self.tolerate(result)?;
-                let answer = result.as_ref().map_or(Answer::Failed, |_| Answer::Done);
-                self.gone = result.and_then(|(is_gone, proofs)| is_gone.then(|| (task.clone(), proofs)));
-                self.step(Event::Answer(task, answer));
-                self.gone = None;
+                self.finished(task, result);
             }
+            Done::ProofsDue => self.read_deferred_proofs(),
             // An agent that cannot sweep must not look healthy, so any failure ends the session.
             Done::Scanned(scan) => self.scanned(scan?),
             Done::Sent(result) => drop(self.tolerate(result)?),

@@ -4,7 +4,7 @@
 //! commit, newer than that commit.
 
 use covenant_agent::{Answer, BranchId, Request, Task};
-use covenant_rules::{Decision, Floor};
+use covenant_rules::Floor;
 use futures_util::FutureExt;
 
 use super::work::Batch;
@@ -24,7 +24,7 @@ pub(super) enum Lane {
 /// The requests that wait in one lane. None joins a statement that has begun, so each reads a snapshot newer than itself.
 #[derive(Default)]
 pub(super) struct Queue {
-    waiting: Batch,
+    pub(super) waiting: Batch,
     pub(super) is_busy: bool,
 }
 
@@ -52,17 +52,12 @@ impl Session<'_> {
             Done::Answers(None, vec![task], result.map(|answer| vec![answer]))
         };
         match request {
-            Request::ListPrepared(_) if self.gone.as_ref().is_some_and(|(gone, _)| *gone == task) => {
+            Request::ListPrepared(_) if self.commits.is_gone(&task) => {
                 let (found, may_finish) = (Vec::new(), true);
                 return Some(Answer::Prepared { found, may_finish });
             }
             Request::ListPrepared(branches) => self.lanes[Lane::List as usize].waiting.push((task, branches)),
-            Request::ReadProofs(_, branches) => {
-                if let Some((_, Some(proofs))) = self.gone.take_if(|(gone, _)| *gone == task) {
-                    return Some(proofs);
-                }
-                self.lanes[Lane::Proofs as usize].waiting.push((task, branches))
-            }
+            Request::ReadProofs(_, branches) => return self.read_proofs(task, branches),
             // The coordinator does not track acknowledgements of a former log's attempts.
             Request::Promise(log, _) if log != work.tables.log => return Some(Answer::Done),
             Request::Promise(_, mark) => {
@@ -90,25 +85,6 @@ impl Session<'_> {
             }
         }
         None
-    }
-
-    /// A commit that has no other to share a statement with reads its proof in the same round trip.
-    fn finish(&mut self, task: Task, decision: Decision, mut branches: Vec<BranchId>) {
-        let work = self.work;
-        let is_alone = self.finishing == 0 && self.lists.is_empty();
-        let lone = branches.len() == 1 && is_alone && decision == Decision::Commit;
-        let lone = branches.pop_if(|branch| lone && branch.log == work.tables.log);
-        self.finishing += 1;
-        self.start(async move {
-            let result = match lone {
-                Some(branch) => work.commit_and_read(branch).await,
-                None => work
-                    .finish(decision, &branches)
-                    .await
-                    .map(|is_gone| (is_gone, None)),
-            };
-            Done::Finished(task, result)
-        });
     }
 
     /// Starts the next statement of each lane that is free.

@@ -16,6 +16,7 @@ use super::progress::Step;
 use super::work::{Scan, Sweep};
 use crate::prepared::Prepared;
 use crate::report::Survey;
+use crate::tables::MAX_SCANNED_PROOFS;
 
 /// One sweep in so many also checks the database's settings, and reads the proofs however many there are.
 const SWEEPS_PER_THOROUGH_ONE: u64 = 10;
@@ -36,6 +37,8 @@ pub(super) struct Sweeps {
     low_water: Floor,
     /// The deadline up to which the proofs were read.
     read_until: UnixMillis,
+    /// Whether there were more than one sweep reads.
+    has_more: bool,
     /// The unexplained ones among them.
     proofs: BTreeSet<BranchId>,
     /// The branches that were prepared and overdue then or since, and so may get a proof with an older deadline.
@@ -55,7 +58,7 @@ impl Sweeps {
     }
 
     fn proofs_to_read(&self, is_thorough: bool) -> Option<(UnixMillis, Vec<BranchId>)> {
-        if self.proofs.len() + self.late.len() > MANY_PROOFS {
+        if self.has_more || self.proofs.len() + self.late.len() > MANY_PROOFS {
             return is_thorough.then(|| (0, Vec::new()));
         }
         let since = (self.read_until).saturating_sub(if is_thorough { LOOK_BACK_MS } else { 0 });
@@ -103,6 +106,7 @@ impl Session<'_> {
         let (tables, now) = (self.work.tables, scan.now);
         let committed = match scan.overdue_proofs {
             Some(mut proofs) => {
+                self.sweeps.has_more = proofs.len() >= MAX_SCANNED_PROOFS;
                 // Another coordinator's proofs hold no locks, and are not this agent's to show.
                 proofs.retain(|branch| branch.log == tables.log || self.former.contains(&branch.log));
                 proofs.retain(|branch| !self.machine.proven().contains_key(branch));

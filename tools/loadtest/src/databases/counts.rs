@@ -1,5 +1,8 @@
-//! Counts what the application and the agents send to each database for one transaction.
+//! Counts what the application and the agents send to each database for one transaction, until it is answered.
 
+use std::time::{Duration, Instant};
+
+use covenant_client::Client;
 use covenant_kit::exit::Failure;
 use covenant_kit::object::Object;
 
@@ -12,6 +15,12 @@ use crate::servers::Servers;
 /// The transactions of each side. The lowest counts stand, because connecting, preparing statements and sweeping only add.
 const TRANSACTIONS: u64 = 20;
 
+/// Each agent sends a vote and an acknowledgement.
+const MESSAGES: u64 = 4;
+
+const PAUSE: Duration = Duration::from_millis(10);
+const MAX_WAIT: Duration = Duration::from_secs(10);
+
 /// Runs one transaction at a time, with a coordinator and pools of its own, and returns a row for each side and database.
 pub(super) async fn count(stores: &mut Stores) -> Result<Vec<Object>, Failure> {
     let (own, of_agents) = (stores.taps()?, stores.taps()?);
@@ -19,17 +28,26 @@ pub(super) async fn count(stores: &mut Stores) -> Result<Vec<Object>, Failure> {
     let coordinator = Servers::with_databases(databases, &["--no-deadlock-detection"]).await?;
     let urls = own.each_ref().map(|tap| tap.url.clone());
     let application = Application::connect(urls, &coordinator.all[0].url, 1).await?;
+    let client = Client::new(&coordinator.all[0].url)?;
+    let received = async || Ok::<_, Failure>(client.figures(MAX_WAIT).await?.messages_received);
     let mut rows = Vec::new();
     for side in Side::ALL {
         let (caller, mut lowest) = (application.caller(side), [[u64::MAX; 4]; 2]);
         for number in 0..TRANSACTIONS {
+            let before = received().await?;
+            own.iter().chain(&of_agents).for_each(Tap::reset);
             caller.transfer(number, 0).await?;
             for (at, lowest) in lowest.iter_mut().enumerate() {
-                let counts = [&own[at], &of_agents[at]].map(Tap::take).concat();
+                let counts = [&own[at], &of_agents[at]].map(Tap::counts).concat();
                 *lowest = std::array::from_fn(|which| lowest[which].min(counts[which]));
             }
+            // The proofs that are read after the answer must not count for the next transaction.
+            let until = Instant::now() + MAX_WAIT;
+            while side == Side::Covenant && received().await? < before + MESSAGES && Instant::now() < until {
+                tokio::time::sleep(PAUSE).await;
+            }
         }
-        stores.check(side, TRANSACTIONS).await?;
+        stores.check(side.name(), TRANSACTIONS).await?;
         rows.extend(lowest.into_iter().zip(stores.kinds()).map(|(counts, server)| {
             Object::default()
                 .with("side", side.name())

@@ -153,7 +153,7 @@ impl Bench {
             tokio::time::sleep(began.elapsed().min(MAX_AFTERMATH)).await;
         }
         let after = self.cpu_us()?;
-        self.stores.check(side, tally.outcomes.committed).await?;
+        self.stores.check(side.name(), tally.outcomes.committed).await?;
         let cpu_us = std::array::from_fn(|at| after[at].saturating_sub(before[at]));
         Ok(Turn { tally, cpu_us })
     }

@@ -11,7 +11,6 @@ use tempfile::TempDir;
 use tokio_postgres::Client;
 
 use super::room;
-use super::sides::Side;
 use super::tap::{Protocol, Tap};
 use crate::postgres::{self, DATABASES, failed};
 
@@ -95,15 +94,14 @@ impl Stores {
     }
 
     /// Every transaction moves 1 from the first database to the second, and is answered when both have committed.
-    pub(super) async fn check(&mut self, side: Side, committed: u64) -> Result<(), Failure> {
+    pub(super) async fn check(&mut self, side: &str, committed: u64) -> Result<(), Failure> {
         self.committed += committed;
         for (at, sign) in [-1, 1].into_iter().enumerate() {
             let ((sum, prepared), expected) = (self.books(at).await?, sign * self.committed as i64);
             if (sum, prepared) != (expected, 0) {
                 let why = format!(
-                    "after a turn of {}, the accounts of {} add up to {sum} and {prepared} transactions are \
+                    "after a turn of {side}, the accounts of {} add up to {sum} and {prepared} transactions are \
                      prepared; expected {expected} and 0",
-                    side.name(),
                     DATABASES[at]
                 );
                 return Err(Failure::new(Exit::Negative, "MONEY", why));

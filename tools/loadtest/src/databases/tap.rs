@@ -62,9 +62,13 @@ impl Tap {
         })
     }
 
-    /// The statements and the round trips since the last call.
-    pub(super) fn take(&self) -> [u64; 2] {
-        self.counts.each_ref().map(|count| count.swap(0, SeqCst))
+    pub(super) fn reset(&self) {
+        self.counts.iter().for_each(|count| count.store(0, SeqCst));
+    }
+
+    /// The statements and the round trips since the reset.
+    pub(super) fn counts(&self) -> [u64; 2] {
+        self.counts.each_ref().map(|count| count.load(SeqCst))
     }
 }
 
