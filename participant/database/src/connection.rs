@@ -72,7 +72,7 @@ impl Database {
     /// It creates them only if no database holds the name. Otherwise the database may be about to be restored, and must not get another identity.
     pub(crate) async fn open(&self, is_new: bool) -> Result<Connection, Error> {
         match &self.kind {
-            Kind::Postgres(server) => in_time(server.open(is_new)).await.map(Connection::Postgres),
+            Kind::Postgres(server) => Ok(Connection::Postgres(in_time(server.open(is_new)).await?.into())),
             Kind::MySql(address) => in_time(mysql::open(address, is_new)).await.map(Connection::MySql),
         }
     }
@@ -87,14 +87,14 @@ impl Database {
     /// Opens a further connection.
     pub(crate) async fn connect(&self) -> Result<Connection, Error> {
         match &self.kind {
-            Kind::Postgres(server) => in_time(server.connect()).await.map(Connection::Postgres),
+            Kind::Postgres(server) => Ok(Connection::Postgres(in_time(server.connect()).await?.into())),
             Kind::MySql(address) => in_time(address.connect()).await.map(Connection::MySql),
         }
     }
 }
 
 pub(crate) enum Connection {
-    Postgres(postgres::Connection),
+    Postgres(Box<postgres::Connection>),
     MySql(mysql::Link),
 }
 

@@ -25,7 +25,7 @@ static LOOK: LazyLock<WithMarks> = LazyLock::new(|| {
     WithMarks::new(&format!(
         "SELECT m.ctid::text, ARRAY[incarnation, bits, log_position, low_counter, low_seq, promised_counter, promised_seq],
             current_setting('synchronous_standby_names') <> '', p.*
-        FROM covenant_agent.mark m LEFT JOIN ({FIND_PREPARED}) p ON true WHERE OWN_ROW"
+        FROM covenant_agent.mark m LEFT JOIN ({FIND_PREPARED}) p ON true WHERE <own row>"
     ))
 });
 
@@ -33,7 +33,7 @@ static PROOFS: LazyLock<WithMarks> = LazyLock::new(|| {
     WithMarks::new(
         "SELECT m.ctid::text, ARRAY[low_counter, low_seq, promised_counter, promised_seq],
             ARRAY(SELECT xa_id FROM covenant_agent.proof WHERE deadline = ANY($1))
-        FROM (SELECT) one LEFT JOIN covenant_agent.mark m ON OWN_ROW",
+        FROM (SELECT) one LEFT JOIN covenant_agent.mark m ON <own row>",
     )
 });
 
@@ -41,7 +41,7 @@ static PROOFS: LazyLock<WithMarks> = LazyLock::new(|| {
 static WAIT: LazyLock<WithMarks> = LazyLock::new(|| {
     WithMarks::new(
         "SELECT m.ctid::text FROM covenant_agent.mark m
-        WHERE OWN_ROW AND current_setting('synchronous_standby_names') <> $1 FOR KEY SHARE",
+        WHERE <own row> AND current_setting('synchronous_standby_names') <> $1 FOR KEY SHARE",
     )
 });
 
@@ -58,10 +58,10 @@ impl WithMarks {
     fn new(sql: &str) -> Self {
         Self {
             by_place: sql.replace(
-                "OWN_ROW",
+                "<own row>",
                 "m.ctid = $4::text::tid AND tag || log = $2::text || $3::text",
             ),
-            by_key: sql.replace("OWN_ROW", "tag = $2 AND log = $3"),
+            by_key: sql.replace("<own row>", "tag = $2 AND log = $3"),
         }
     }
 }
