@@ -76,6 +76,7 @@ async fn an_early_answer_waits_for_every_database() -> Result<()> {
     let mut transaction = insert(&databases, 1, LONG).await?;
     transaction.is_early = true;
     // MariaDB can vote and cannot commit.
+    let mut reader = databases.stock.session().await?;
     let mut backup = databases.stock.admin_session().await?;
     backup.run("FLUSH TABLES WITH READ LOCK").await?;
     let release = async {
@@ -87,9 +88,13 @@ async fn an_early_answer_waits_for_every_database() -> Result<()> {
         .await?;
         backup.run("UNLOCK TABLES").await
     };
-    let (answer, ()) = tokio::try_join!(transaction.execute(), release)?;
-    assert_eq!(states(&answer), [BranchState::Committed; 2]);
-    hold(&databases, "1").await
+    let commit = async {
+        assert_eq!(states(&transaction.execute().await?), [BranchState::Committed; 2]);
+        // MariaDB comes first, because the lock is about to be released.
+        assert_eq!(reader.value::<i64>("SELECT count(*) FROM item").await?, 1);
+        hold(&databases, "1").await
+    };
+    tokio::try_join!(commit, release).map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
