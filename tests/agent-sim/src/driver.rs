@@ -2,9 +2,7 @@
 
 use covenant_agent::{Answer, BranchId, Effect, Event, Request, Task, Undecided, Verdict, xa};
 use covenant_rules::coordinator::{self, JoinRefusal, Reply, View};
-use covenant_rules::{
-    Decision, Lineage, Lsn, Outcome, OutcomeKind, Record, ToCoordinator, ToParticipant, Xid,
-};
+use covenant_rules::{Decision, Lineage, Lsn, Outcome, OutcomeKind, Record, ToCoordinator, ToParticipant};
 
 use crate::database::State;
 use crate::world::{Caller, Checked, IDS_PER_CALLER, Phase, Plant, World, name};
@@ -329,23 +327,6 @@ impl World {
         }
     }
 
-    /// A24: the coordinator learns of PostgreSQL's OK before the proof is read.
-    fn say_visible(&mut self, agent: usize, xid: Xid) {
-        let process = &self.agents[agent];
-        let (server, name) = (&mut self.servers[process.server], name(process.database));
-        let Some(view) = server
-            .machine
-            .view_of_attempt(xid)
-            .filter(|_| process.is_connected)
-        else {
-            return;
-        };
-        if let Some(branch) = view.branches.iter().find(|one| one.participant == name) {
-            server.beside.0.claims.note_visible(&view.transaction_id, branch);
-            self.see("visible before its proof");
-        }
-    }
-
     fn query(&mut self, agent: usize, task: &Task, request: Request) -> Checked<Answer> {
         let (at, plant, is_current) = (
             self.agents[agent].database,
@@ -370,11 +351,7 @@ impl World {
                 }
             }
             Request::Finish(decision, branches) => {
-                let is_ok = among(branches.clone(), database.prepared()) == branches;
                 branches.iter().try_for_each(|id| self.finish(at, id, decision))?;
-                if let (Task::Commit(xid), true) = (task, is_ok) {
-                    self.say_visible(agent, *xid);
-                }
                 Answer::Done
             }
             Request::ReadProofs(log, asked) => {

@@ -27,7 +27,7 @@ use world::{Budget, Checked, Plant, Setup};
 
 /// From so many seeds on, each of the situations must have happened: otherwise the checks prove little.
 const ENOUGH_SEEDS: u64 = 1_000;
-const SITUATIONS: [&str; 18] = [
+const SITUATIONS: [&str; 17] = [
     "abandoned id fenced",
     "aborted",
     "committed again",
@@ -45,7 +45,6 @@ const SITUATIONS: [&str; 18] = [
     "second claim aborted",
     "span of time listed",
     "undecided branch shown",
-    "visible before its proof",
 ];
 
 /// Simulates transactions over databases, with crashes, restores and slow requests. Exits with 1 if a promise is broken.

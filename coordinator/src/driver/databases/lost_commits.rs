@@ -57,6 +57,11 @@ impl Driver {
     pub(crate) fn claim_keys(&mut self, execute: &Execute) -> Result<(), Status> {
         let claimed = (self.databases.claims).claim(&self.machine, &self.feed.losses, execute);
         claimed.map_err(|LostKey { database, earlier }| {
+            // After an early answer the application may have deleted the key. Only the proof tells that from a loss.
+            if self.awaits_proof(&earlier, &database) {
+                let why = format!("{database} has yet to confirm {earlier}, which used this key; send the request again");
+                return refusal::new(Code::Unavailable, "KEY_UNCONFIRMED", why);
+            }
             let lost = match earlier.contains('-') {
                 true => format!("may have lost keys that cannot be named ({earlier}), so even a new key is refused"),
                 false => format!("has lost its part of {earlier}, which may have used this key"),
