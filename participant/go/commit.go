@@ -242,6 +242,25 @@ func (t *transaction) confirm(ctx context.Context) (Result, error) {
 	}
 }
 
+// remainingDoubt is for a run whose outcome was unknown, after a later run claimed its key and failed. It is nil if
+// nothing was sent, or the coordinator rules a commit out.
+func (t *transaction) remainingDoubt(ctx context.Context) *Error {
+	if len(t.sent) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), confirmTimeout)
+	defer cancel()
+	// With the time, a log that was born later says UNKNOWN instead of NOT_FOUND.
+	view, _ := t.covenant.client.Get(ctx, t.id, time.UnixMilli(t.created))
+	if view.GetOutcome() == covenantv1.Outcome_OUTCOME_NOT_FOUND {
+		return nil
+	}
+	if verdict := t.judge(view); verdict != nil && verdict.Kind == ErrAborted {
+		return nil
+	}
+	return t.unknown(errors.New("a later run found the key free and failed, but the key's database may have lost this commit")).of(t.id)
+}
+
 // cleanUp returns every connection, and rolls back unless the transaction was handed over. No cancellation reaches it.
 func (t *transaction) cleanUp() {
 	t.mu.Lock()

@@ -113,9 +113,23 @@ func (c *Covenant) Run(ctx context.Context, key string, block func(ctx context.C
 			if unknown != nil {
 				return result, unknown.of("").from(errors.Join(unknown.cause, ctx.Err()))
 			}
-			return result, err
+			return result, unlessInDoubt(ctx, inDoubt, err)
 		}
 	}
+}
+
+// unlessInDoubt returns the last run's error, unless that would deny the effect of an earlier run. A free key does not
+// prove an abort, because the key's database may have lost a commit.
+func unlessInDoubt(ctx context.Context, earlier map[string]*transaction, last error) error {
+	if EffectOf(last) != EffectNothing {
+		return last
+	}
+	for _, t := range earlier {
+		if doubt := t.remainingDoubt(ctx); doubt != nil {
+			return doubt
+		}
+	}
+	return last
 }
 
 // repetitions counts the runs that failed.

@@ -122,7 +122,8 @@ impl Covenant {
             ordinary: 0,
             as_victim: 0,
         };
-        loop {
+        let mut unanswered = Vec::new();
+        let failure = loop {
             let tx = match self.start(key, Ender::Library, first_run).await {
                 Ok(tx) => tx,
                 Err(done @ Error::AlreadyDone { .. }) => return Ok(settle(done, doubt).await?),
@@ -136,32 +137,37 @@ impl Covenant {
                     if (doubt.is_some() || error.is_worth_a_new_run()) && repeats.allow(&error).await {
                         continue;
                     }
-                    return Err(doubt.map_or(error, |doubt| doubt.error).into());
+                    match doubt {
+                        Some(doubt) => return Err(doubt.error.into()),
+                        None => break error.into(),
+                    }
                 }
             };
-            // This run has the key, so every earlier one was rolled back.
+            // This run has the key, so every earlier one was rolled back, or the key's database has lost it.
             doubt = None;
             let _guard = tx.roll_back_on_drop();
             let value = match block(tx.clone()).await {
                 Ok(value) => value,
                 Err(error) => match tx.abort_with_reason().await {
                     Some(reason) if repeats.allow_if_worthwhile(&reason).await => continue,
-                    Some(reason @ (Error::Deadlock { .. } | Error::NotAtomic { .. })) => {
-                        return Err(reason.into());
-                    }
-                    _ => return Err(error),
+                    Some(reason @ Error::NotAtomic { .. }) => return Err(reason.into()),
+                    Some(reason @ Error::Deadlock { .. }) => break reason.into(),
+                    _ => break error,
                 },
             };
             match tx.commit_now().await {
                 Ok(committed) => return Ok(committed.with(value)),
                 Err(error @ Error::Unknown { .. }) if key.is_some() && repeats.allow(&error).await => {
+                    unanswered.push(tx.clone());
                     let own = Some((tx, value));
                     doubt = Some(Doubt { error, own });
                 }
                 Err(error) if repeats.allow_if_worthwhile(&error).await => {}
+                Err(error) if error.had_no_effect() => break error.into(),
                 Err(error) => return Err(error.into()),
             }
-        }
+        };
+        Err(remaining_doubt(&unanswered).await.map_or(failure, E::from))
     }
 
     async fn start(&self, key: Option<&str>, ender: Ender, first_run: u64) -> Result<Transaction, Error> {
@@ -197,4 +203,14 @@ async fn settle<T>(done: Error, doubt: Option<Doubt<T>>) -> Result<Committed<T>,
         }
         _ => Err(done),
     }
+}
+
+/// The last run had no effect. That holds for the whole call only if none of these earlier runs has committed.
+async fn remaining_doubt(unanswered: &[Transaction]) -> Option<Error> {
+    for tx in unanswered {
+        if let Some(doubt) = tx.remaining_doubt().await {
+            return Some(doubt);
+        }
+    }
+    None
 }

@@ -15,6 +15,7 @@ const MAX_HEAD_BYTES: usize = 16 * 1_024;
 /// A server for one request. It refuses further connections.
 pub(crate) struct Trap {
     pub(crate) url: String,
+    address: SocketAddr,
     listener: Option<TcpListener>,
     _port: Arc<TcpSocket>,
 }
@@ -38,6 +39,7 @@ impl Trap {
         let (address, port) = free_port()?;
         Ok(Self {
             url: format!("http://{address}/join"),
+            address,
             listener: Some(TcpListener::bind(address).await?),
             _port: port,
         })
@@ -48,6 +50,13 @@ impl Trap {
         let mut stream = self.accept().await?;
         let head = read_head(&mut stream).await?;
         Ok(Held { stream, head })
+    }
+
+    /// As [`Trap::hold`], and then serves one more request.
+    pub(crate) async fn hold_and_reopen(&mut self) -> Result<Held> {
+        let held = self.hold().await?;
+        self.listener = Some(TcpListener::bind(self.address).await?);
+        Ok(held)
     }
 
     /// Passes a call on to a service, waits for its receipt, and then loses a part of the response.

@@ -21,7 +21,7 @@ from ._core.opening import LOCK_TIMEOUT_S as LOCK_TIMEOUT_S
 from ._core.opening import TIMEOUT_S as TIMEOUT_S
 from ._core.setup import Setup
 from ._core.state import COMMITTED
-from .errors import Aborted, AlreadyDone, Conflict, Error, Misuse, SetupError, Unknown
+from .errors import Aborted, AlreadyDone, Conflict, Error, Misuse, SetupError, Unknown, effect_of
 from .transaction import AsyncTransaction, BaseTransaction, Transaction, _of_block
 
 CALL_TIMEOUT_S = 10.0
@@ -128,7 +128,7 @@ class _Base(Generic[Tx]):
             tx, value = self._kind(Core(self._setup, new_id(first), key, timeout, lock_timeout, trace)), None
             try:
                 await tx._enter(self._io)
-                # This run has the key, so no earlier one took effect.
+                # This run has the key, so every earlier one was rolled back, or the key's database has lost it.
                 unknown = None
                 try:
                     value = await self._value_of(body(tx))
@@ -151,7 +151,7 @@ class _Base(Generic[Tx]):
                     unknown = error
                     in_doubt[tx.id] = tx._core, value
                 elif not (is_own and (tx._core.was_too_early or _is_worth_a_new_run(error, unknown))):
-                    if unknown:
+                    if unknown := unknown or await self._remaining_doubt(in_doubt, error):
                         raise unknown from error
                     raise
                 if deadlock := tx._core.state.deadlock:
@@ -162,8 +162,16 @@ class _Base(Generic[Tx]):
                     attempts += 1
                     is_last, pause = attempts >= runs, backoff_s(attempts)
                 if is_last:
-                    raise unknown or error  # noqa: B904
+                    raise unknown or await self._remaining_doubt(in_doubt, error) or error  # noqa: B904
             await self._io.sleep(pause)
+
+    async def _remaining_doubt(self, earlier: dict[str, tuple[Core, Any]], last: Exception) -> Unknown | None:
+        """The error that replaces the last run's, if that would deny the effect of an earlier run."""
+        if effect_of(last) == "nothing":
+            for core, _ in earlier.values():
+                if doubt := await core.remaining_doubt(self._io):
+                    return doubt
+        return None
 
     async def _value_of(self, result: Any) -> Any:
         if not inspect.isawaitable(result):

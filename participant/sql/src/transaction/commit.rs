@@ -243,6 +243,21 @@ pub(super) async fn confirm(shared: &Shared) -> Result<Committed, Error> {
     Ok(Committed::new(id, sent))
 }
 
+/// A later run has claimed the key of the transaction, whose outcome was unknown. Returns the error that still holds,
+/// unless nothing was sent or the coordinator rules a commit out.
+pub(super) async fn remaining_doubt(shared: &Shared) -> Option<Error> {
+    let (id, client) = (shared.id.as_str(), &shared.settings.directory.client);
+    let stamp = shared.stamp.get().filter(|_| !shared.state().sent.is_empty())?;
+    // With `created`, a log that was born later says UNKNOWN instead of NOT_FOUND.
+    let has_no_effect = match client.get(id, Some(stamp.created), BRIEF_WAIT).await {
+        Ok(Outcome::NotFound(_)) => true,
+        Ok(outcome) => matches!(judge(id, Some(stamp.log), &outcome), Err(Error::Aborted { .. })),
+        Err(_) => false,
+    };
+    let why = "a later run found the key free and failed, but the key's database may have lost this commit";
+    (!has_no_effect).then(|| unknown(id, why))
+}
+
 /// What an outcome means. If the transaction has branches, only the `log` that they name can decide it.
 fn judge(id: &str, log: Option<Lineage>, outcome: &Outcome) -> Result<Committed, Error> {
     let is_manual = |heuristic| ![Heuristic::None as i32, Heuristic::Unspecified as i32].contains(&heuristic);

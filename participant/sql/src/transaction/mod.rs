@@ -161,6 +161,11 @@ impl Transaction {
         Box::pin(commit::confirm(self.shared())).await
     }
 
+    /// The error of a transaction whose outcome is still unknown, although its key has since been found free.
+    pub(crate) async fn remaining_doubt(&self) -> Option<Error> {
+        Box::pin(commit::remaining_doubt(self.shared())).await
+    }
+
     /// Rolls back after the block of `run` has failed. Returns the library's own reason for that failure, if it knows one.
     pub(crate) async fn abort_with_reason(&self) -> Option<Error> {
         let shared = self.shared();

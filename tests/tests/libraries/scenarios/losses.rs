@@ -10,6 +10,7 @@ use super::Stage;
 use super::faults::connect;
 use crate::script::{LONG, Script, write};
 use crate::service::{Running, Service};
+use crate::traps::{Held, Trap};
 
 /// Runs a script until it has prepared, and holds its Execute. Returns its branch in "orders".
 async fn prepared(stage: &mut Stage, script: &Script) -> Result<(Running, XaId)> {
@@ -90,4 +91,82 @@ pub(super) async fn the_retry_of_a_half_done_key_is_told_so(stage: &mut Stage) -
     stage.first.run(&script).fails_with("ALREADY_DONE").await?;
     stage.shop.expect_in(ORDERS, "half done");
     stage.shop.settles().await
+}
+
+/// A call of `run` whose first run is about to commit. Its second run stops at the trap, and fails when that is dropped.
+struct Twice {
+    running: Running,
+    trap: Trap,
+}
+
+impl Twice {
+    async fn start(service: &Service, label: &str, amount: i64) -> Result<(Self, Held)> {
+        let (mut trap, mut end) = (Trap::new().await?, Trap::new().await?);
+        let script = Script::default().key(label).wait(&trap.url);
+        let script = script.insert(ORDERS, label).insert(STOCK, label);
+        let script = if amount > 0 { script.pay(amount) } else { script };
+        let mut running = service.run_within(&script.wait(&end.url), 2 * LONG);
+        running.reaches(trap.hold_and_reopen()).await?.release().await?;
+        let held = running.reaches(end.hold()).await?;
+        Ok((Self { running, trap }, held))
+    }
+
+    /// Waits until the second run has claimed the key.
+    async fn claims_again(mut self) -> Result<(Running, Held)> {
+        let held = self.running.reaches(self.trap.hold()).await?;
+        Ok((self.running, held))
+    }
+}
+
+/// Four commits get no answer. Their keys are free afterwards, and the next run of each fails. It replaces the log.
+pub(super) async fn a_free_key_is_no_proof_of_an_abort(stage: &mut Stage) -> Result<()> {
+    let Stage { shop, first, .. } = stage;
+    let fail = |(running, _held): (Running, Held)| running;
+    let (lost, lost_end) = Twice::start(first, "half", 0).await?;
+    let (forgotten, forgotten_end) = Twice::start(first, "half, with the log", 0).await?;
+    let (aborted, aborted_end) = Twice::start(first, "overdrawn", OPENING + 1).await?;
+    first.line.cut(Cut::HoldDown);
+    for held in [lost_end, forgotten_end, aborted_end] {
+        held.release().await?;
+    }
+    for label in ["half", "half, with the log"] {
+        shop.expect_in(STOCK, label);
+        let loss = format!("DELETE FROM effect WHERE label = '{label}' RETURNING 1");
+        let orders = &shop.databases.orders;
+        eventually(async || orders.number(&loss).await).await?;
+        let loss = format!("DELETE FROM covenant_agent.key WHERE key = '{label}'");
+        orders.run(&loss).await?;
+    }
+    let (lost, forgotten, aborted) = tokio::try_join!(
+        lost.claims_again(),
+        forgotten.claims_again(),
+        aborted.claims_again()
+    )?;
+    first.line.heal(Cut::Lose);
+    connect(shop, first, LONG).await?;
+    fail(lost).fails_with("UNKNOWN").await?.has("runs=2")?;
+    fail(aborted).is("failed").await?.has("runs=2")?;
+
+    let (mut unsent, unsent_end) = Twice::start(first, "never arrived", 0).await?;
+    first.line.cut(Cut::Lose);
+    unsent_end.release().await?;
+    unsent.running.reaches(shop.has_prepared(1)).await?;
+    for database in shop.databases.both() {
+        let branch = XaId::parse(&database.prepared().await?[0]).context("the id is malformed")?;
+        database.roll_back_manually(&branch).await?;
+    }
+    let unsent = unsent.claims_again().await?;
+    first.line.heal(Cut::Lose);
+    connect(shop, first, LONG).await?;
+    fail(unsent).is("failed").await?.has("runs=2")?;
+
+    // A new log has no record of the commit either, which must not pass for an abort.
+    let coordinator = &mut shop.databases.coordinator;
+    coordinator.kill()?;
+    std::fs::remove_dir_all(coordinator.data_dir())?;
+    coordinator.restart().await?;
+    shop.databases.wait_joined().await?;
+    connect(shop, first, LONG).await?;
+    fail(forgotten).fails_with("UNKNOWN").await?.has("runs=2")?;
+    shop.settles().await
 }

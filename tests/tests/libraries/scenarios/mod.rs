@@ -122,6 +122,7 @@ const SCENARIOS: &[(&str, Scenario)] = named![
     calls::a_receipt_that_never_arrives_commits_nothing_of_its_call,
     faults::the_coordinator_dies_after_its_decision,
     faults::a_replica_dies_at_five_moments_and_never_returns,
+    losses::a_free_key_is_no_proof_of_an_abort,
 ];
 
 /// A library plays one of these two, by whether it sees PostgreSQL's warnings.
@@ -134,7 +135,7 @@ struct Stage {
     language: Language,
     shop: Shop,
     first: Service,
-    /// Its first address of the coordinator is dead. The last scenario kills it.
+    /// Its first address of the coordinator is dead. The last scenario that uses it kills it.
     second: Service,
 }
 

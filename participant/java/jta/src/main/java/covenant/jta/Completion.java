@@ -15,6 +15,7 @@ import covenant.v1.Types;
 import jakarta.transaction.HeuristicMixedException;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.LinkedHashMap;
@@ -24,10 +25,11 @@ import java.util.concurrent.CompletableFuture;
 
 /** Ends a transaction: it commits, writes a receipt, or rolls back. */
 final class Completion {
-  /**
-   * How long the coordinator is asked about a transaction whose key shows that it has committed.
-   */
+  /** How long the coordinator is asked about a transaction whose key a later run has reached. */
   private static final Duration CONFIRM_TIMEOUT = Duration.ofSeconds(1);
+
+  private static final String MAY_BE_LOST =
+      "a later run found the key free and failed, but the key's database may have lost this commit";
 
   /**
    * Up to this many commits at a time prepare their branches in parallel. With more, the processors
@@ -295,9 +297,7 @@ final class Completion {
               : "the answer was " + outcome.view().getOutcome(),
           null);
     }
-    Types.Xid xid = outcome.view().getXid();
-    if (namedLog != null
-        && !namedLog.equals(Global.hex(xid.getLineageHigh(), xid.getLineageLow()))) {
+    if (!isOurs(outcome)) {
       throw unknown("the answer came from another log than the one that the branches name", null);
     }
     if (outcome instanceof Outcome.Committed committed) {
@@ -329,6 +329,35 @@ final class Completion {
           .filter(name -> !name.equals(setup.keysIn))
           .toList();
     }
+  }
+
+  /**
+   * The outcome was unknown, and then a later run claimed the key and failed. Returns null if
+   * nothing was sent, or the coordinator rules a commit out.
+   */
+  UnknownOutcomeException remainingDoubt() {
+    if (sent.isEmpty()) {
+      return null;
+    }
+    try {
+      // With the time, a log that was born later says UNKNOWN instead of NOT_FOUND.
+      Instant created = Instant.ofEpochMilli(core.whole().created());
+      Outcome outcome = setup.client.get(state.id, created, CONFIRM_TIMEOUT);
+      if (outcome instanceof Outcome.NotFound
+          || outcome instanceof Outcome.Aborted && !outcome.isHeuristic() && isOurs(outcome)) {
+        return null;
+      }
+    } catch (NotRunException e) {
+      return unknown(MAY_BE_LOST, e);
+    }
+    return unknown(MAY_BE_LOST, null);
+  }
+
+  /** Only the log that the branches name can decide them. */
+  private boolean isOurs(Outcome outcome) {
+    Types.Xid xid = outcome.view().getXid();
+    return namedLog == null
+        || namedLog.equals(Global.hex(xid.getLineageHigh(), xid.getLineageLow()));
   }
 
   private UnknownOutcomeException unknown(String why, Throwable cause) {

@@ -69,6 +69,7 @@ final class Runs<T, E extends Exception> {
         }
         aborted = state.explain(e);
         if (unknown == null && !isWorthRepeating(aborted, transaction.core)) {
+          throwRemainingDoubt(e);
           throw e;
         }
         if (e instanceof HeuristicMixedException heuristic) {
@@ -81,7 +82,23 @@ final class Runs<T, E extends Exception> {
         if (unknown != null) {
           throw unknown;
         }
+        throwRemainingDoubt(aborted);
         throw aborted;
+      }
+    }
+  }
+
+  /** It throws if the last run's error would deny the effect of an earlier run. */
+  private void throwRemainingDoubt(Exception last) throws UnknownOutcomeException {
+    if (last instanceof HeuristicMixedException || last instanceof UnknownOutcomeException) {
+      return;
+    }
+    for (InDoubt<T> earlier : inDoubt.values()) {
+      UnknownOutcomeException doubt = earlier.completion.remainingDoubt();
+      if (doubt != null) {
+        // As a cause it would reach the application's handler for a plain failure.
+        doubt.addSuppressed(last);
+        throw doubt;
       }
     }
   }
@@ -109,7 +126,7 @@ final class Runs<T, E extends Exception> {
         }
         return null;
       }
-      // This run has the key, so no earlier one took effect.
+      // This run has the key, so every earlier one was rolled back, or its database has lost it.
       unknown = null;
     }
     T value = block.run(transaction);
