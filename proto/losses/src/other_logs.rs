@@ -53,9 +53,10 @@ pub struct Remains {
 }
 
 impl Remains {
-    /// This copy of the database is from this time or a later one.
+    /// The log was in use, and this copy of the database was the current one, at this time. A prepared branch shows
+    /// neither, because libraries go on preparing with a cached answer after a coordinator has died.
     fn reach(&self) -> UnixMillis {
-        let created = self.proven.iter().chain(&self.prepared).map(|one| one.created);
+        let created = self.proven.iter().map(|one| one.created);
         created.chain(self.stored).max().unwrap_or(0)
     }
 

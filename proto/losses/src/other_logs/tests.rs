@@ -252,3 +252,21 @@ fn a23_a_commit_that_began_before_both_sweeps_is_named_if_the_marks_are_equal() 
     desk.report(1, other);
     assert_eq!(desk.listed(), "orders:00000 orders:older");
 }
+
+#[test]
+fn a23_a_branch_that_an_application_prepares_after_the_loss_hides_nothing() {
+    for (steps, expected) in [
+        (4, "orders:00000 :log-0 orders:older"),
+        (6, ":log-0 orders:older"),
+    ] {
+        for (at, created) in [(0, BEGAN - 1), (0, BEGAN + 1), (1, BEGAN + 1)] {
+            let mut desk = Desk::default();
+            let mut databases = [remains(0, &SWEPT[..3]), remains(1, &SWEPT[..steps])];
+            databases[at].prepared.insert(branch(created));
+            for (at, remains) in databases.into_iter().enumerate() {
+                desk.report(at, remains);
+            }
+            assert_eq!(desk.listed(), expected, "{steps} steps, {at} at {created}");
+        }
+    }
+}
