@@ -189,9 +189,11 @@ impl Tables {
             self.key()
         );
         if let Connection::Postgres(_) = connection {
-            // A restore may hold the other tables and wait for this one. The server would end the deadlock after a
-            // second, perhaps by cancelling the restore.
-            lock += "; SELECT set_config('lock_timeout', '500', true)";
+            // The server might end a deadlock with a restore by cancelling the restore. A dump locks the proofs before the
+            // marks, so this does too. For any other order, it gives up before the server's default second has passed.
+            lock = format!(
+                "SELECT FROM covenant_agent.proof WHERE false; {lock}; SELECT set_config('lock_timeout', '500', true)"
+            );
         }
         connection.rows(&lock).await.map(drop)
     }

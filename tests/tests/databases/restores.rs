@@ -3,8 +3,8 @@
 use covenant_tests::databases::{Database, Databases, Dump, Kind, RESTORE, SchemaCopy, Setup, Standby};
 use covenant_tests::prelude::*;
 
-use crate::agent::{create_tables, has_no_proofs, hold};
-use crate::losses::{place, retry_is_refused};
+use crate::agent::{LONG, create_tables, has_no_proofs, hold};
+use crate::losses::{order, place, retry_is_refused};
 use crate::operators::Visitor;
 
 const SEPARATE: Setup = Setup {
@@ -97,6 +97,43 @@ async fn a22_the_mark_waits_while_a_dump_has_replaced_it_and_not_yet_the_proofs(
     .await?;
     copy.load(stock, rest).await?;
     is_listed(&databases, &lost.id, r#"["stock"]"#).await
+}
+
+/// Waits until a query on the marks waits for a lock. Returns the agent's tables that its session has locked.
+async fn locks_of_the_waiting_agent(orders: &Database) -> Result<String> {
+    let locks = "SELECT (SELECT coalesce(string_agg(DISTINCT relname, ' '), '') FROM pg_locks l \
+        JOIN pg_class c ON c.oid = l.relation WHERE l.pid = a.pid AND granted AND relname IN ('mark', 'proof')) \
+        FROM pg_stat_activity a WHERE wait_event_type = 'Lock' AND query LIKE '%covenant_agent.mark%'";
+    let mut watcher = orders.admin_session().await?;
+    eventually(async || watcher.value(locks).await).await
+}
+
+/// A dump drops `proof` before `mark`. With the other order, the server might cancel the restore to end a deadlock.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_agent_locks_its_tables_in_the_order_of_a_restore() -> Result<()> {
+    let databases = begin(Setup::default()).await?;
+    let (orders, mut restore) = (&databases.orders, databases.orders.admin_session().await?);
+    restore
+        .run("BEGIN; SELECT FROM covenant_agent.mark FOR KEY SHARE")
+        .await?;
+    place(&databases, 2).await?;
+    assert_eq!(locks_of_the_waiting_agent(orders).await?, "mark proof");
+    restore.run("ROLLBACK").await?;
+    are_swept(&databases).await?;
+
+    // The restore gets its lock when the branch commits, so the read of the proof has to wait.
+    let third = order(&databases, 3, LONG).await?;
+    let drop_proofs = async {
+        restore.run("BEGIN; LOCK covenant_agent.proof").await?;
+        assert_eq!(locks_of_the_waiting_agent(orders).await?, "");
+        restore.run("ROLLBACK").await
+    };
+    let commit = async {
+        let waiting = "SELECT 1 FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND NOT granted";
+        eventually(async || orders.number(waiting).await).await?;
+        third.execute().await?.is("COMMITTED")
+    };
+    tokio::try_join!(drop_proofs, commit).map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

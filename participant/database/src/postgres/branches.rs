@@ -29,11 +29,12 @@ static LOOK: LazyLock<WithMarks> = LazyLock::new(|| {
     ))
 });
 
+/// The proofs come first, because a restore locks the two tables in that order.
 static PROOFS: LazyLock<WithMarks> = LazyLock::new(|| {
     WithMarks::new(
-        "SELECT m.ctid::text, ARRAY[low_counter, low_seq, promised_counter, promised_seq],
-            ARRAY(SELECT xa_id FROM covenant_agent.proof WHERE deadline = ANY($1))
-        FROM (SELECT) one LEFT JOIN covenant_agent.mark m ON <own row>",
+        "SELECT m.ctid::text, ARRAY[low_counter, low_seq, promised_counter, promised_seq], p.ids
+        FROM (SELECT ARRAY(SELECT xa_id FROM covenant_agent.proof WHERE deadline = ANY($1))) p (ids)
+        LEFT JOIN covenant_agent.mark m ON <own row>",
     )
 });
 
