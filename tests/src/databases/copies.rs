@@ -146,7 +146,11 @@ impl SchemaCopy {
             schema.admin(&create).await?;
         }
         for table in tables.iter().rev() {
-            let fill = format!("INSERT INTO {table} SELECT * FROM {}.{table}", database.name);
+            // At this level the read takes no locks, as in a dump, and cannot deadlock with the agent.
+            let fill = format!(
+                "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; INSERT INTO {table} SELECT * FROM {}.{table}",
+                database.name
+            );
             schema.admin(&fill).await?;
         }
         Ok(Self { schema, tables })
