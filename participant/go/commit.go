@@ -243,18 +243,14 @@ func (t *transaction) confirm(ctx context.Context) (Result, error) {
 }
 
 // remainingDoubt is for a run whose outcome was unknown, after a later run claimed its key and failed. It is nil if
-// nothing was sent, or the coordinator rules a commit out.
+// nothing was sent, or its own log has aborted it.
 func (t *transaction) remainingDoubt(ctx context.Context) *Error {
 	if len(t.sent) == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), confirmTimeout)
 	defer cancel()
-	// With the time, a log that was born later says UNKNOWN instead of NOT_FOUND.
-	view, _ := t.covenant.client.Get(ctx, t.id, time.UnixMilli(t.created))
-	if view.GetOutcome() == covenantv1.Outcome_OUTCOME_NOT_FOUND {
-		return nil
-	}
+	view, _ := t.covenant.client.Get(ctx, t.id, time.Time{}) // Without an answer, the doubt remains.
 	if verdict := t.judge(view); verdict != nil && verdict.Kind == ErrAborted {
 		return nil
 	}

@@ -244,18 +244,13 @@ pub(super) async fn confirm(shared: &Shared) -> Result<Committed, Error> {
 }
 
 /// A later run has claimed the key of the transaction, whose outcome was unknown. Returns the error that still holds,
-/// unless nothing was sent or the coordinator rules a commit out.
+/// unless nothing was sent or its own log has aborted it.
 pub(super) async fn remaining_doubt(shared: &Shared) -> Option<Error> {
     let (id, client) = (shared.id.as_str(), &shared.settings.directory.client);
     let stamp = shared.stamp.get().filter(|_| !shared.state().sent.is_empty())?;
-    // With `created`, a log that was born later says UNKNOWN instead of NOT_FOUND.
-    let has_no_effect = match client.get(id, Some(stamp.created), BRIEF_WAIT).await {
-        Ok(Outcome::NotFound(_)) => true,
-        Ok(outcome) => matches!(judge(id, Some(stamp.log), &outcome), Err(Error::Aborted { .. })),
-        Err(_) => false,
-    };
+    let is_aborted = |outcome| matches!(judge(id, Some(stamp.log), &outcome), Err(Error::Aborted { .. }));
     let why = "a later run found the key free and failed, but the key's database may have lost this commit";
-    (!has_no_effect).then(|| unknown(id, why))
+    (!client.get(id, None, BRIEF_WAIT).await.is_ok_and(is_aborted)).then(|| unknown(id, why))
 }
 
 /// What an outcome means. If the transaction has branches, only the `log` that they name can decide it.

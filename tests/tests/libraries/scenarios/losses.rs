@@ -1,5 +1,7 @@
 //! Branches that are finished manually or lost, and what the caller is told.
 
+use std::convert::identity;
+
 use covenant_agent::xa::XaId;
 use covenant_tests::chaos::plan::Cut;
 use covenant_tests::chaos::proxy::Proxy;
@@ -8,7 +10,7 @@ use covenant_tests::prelude::*;
 
 use super::Stage;
 use super::faults::connect;
-use crate::script::{LONG, Script, write};
+use crate::script::{LONG, SHORT, Script, write};
 use crate::service::{Running, Service};
 use crate::traps::{Held, Trap};
 
@@ -100,11 +102,10 @@ struct Twice {
 }
 
 impl Twice {
-    async fn start(service: &Service, label: &str, amount: i64) -> Result<(Self, Held)> {
+    async fn start(service: &Service, label: &str, more: fn(Script) -> Script) -> Result<(Self, Held)> {
         let (mut trap, mut end) = (Trap::new().await?, Trap::new().await?);
         let script = Script::default().key(label).wait(&trap.url);
-        let script = script.insert(ORDERS, label).insert(STOCK, label);
-        let script = if amount > 0 { script.pay(amount) } else { script };
+        let script = more(script.insert(ORDERS, label).insert(STOCK, label));
         let mut running = service.run_within(&script.wait(&end.url), 2 * LONG);
         running.reaches(trap.hold_and_reopen()).await?.release().await?;
         let held = running.reaches(end.hold()).await?;
@@ -122,9 +123,9 @@ impl Twice {
 pub(super) async fn a_free_key_is_no_proof_of_an_abort(stage: &mut Stage) -> Result<()> {
     let Stage { shop, first, .. } = stage;
     let fail = |(running, _held): (Running, Held)| running;
-    let (lost, lost_end) = Twice::start(first, "half", 0).await?;
-    let (forgotten, forgotten_end) = Twice::start(first, "half, with the log", 0).await?;
-    let (aborted, aborted_end) = Twice::start(first, "overdrawn", OPENING + 1).await?;
+    let (lost, lost_end) = Twice::start(first, "half", identity).await?;
+    let (forgotten, forgotten_end) = Twice::start(first, "half, with the log", identity).await?;
+    let (aborted, aborted_end) = Twice::start(first, "overdrawn", |script| script.pay(OPENING + 1)).await?;
     first.line.cut(Cut::HoldDown);
     for held in [lost_end, forgotten_end, aborted_end] {
         held.release().await?;
@@ -147,17 +148,14 @@ pub(super) async fn a_free_key_is_no_proof_of_an_abort(stage: &mut Stage) -> Res
     fail(lost).fails_with("UNKNOWN").await?.has("runs=2")?;
     fail(aborted).is("failed").await?.has("runs=2")?;
 
-    let (mut unsent, unsent_end) = Twice::start(first, "never arrived", 0).await?;
+    // The sweep frees this key.
+    connect(shop, first, SHORT).await?;
+    let (unsent, unsent_end) = Twice::start(first, "never arrived", |script| script.within(SHORT)).await?;
     first.line.cut(Cut::Lose);
     unsent_end.release().await?;
-    unsent.running.reaches(shop.has_prepared(1)).await?;
-    for database in shop.databases.both() {
-        let branch = XaId::parse(&database.prepared().await?[0]).context("the id is malformed")?;
-        database.roll_back_manually(&branch).await?;
-    }
     let unsent = unsent.claims_again().await?;
     first.line.heal(Cut::Lose);
-    connect(shop, first, LONG).await?;
+    connect(shop, first, SHORT).await?;
     fail(unsent).is("failed").await?.has("runs=2")?;
 
     // A new log has no record of the commit either, which must not pass for an abort.

@@ -22,7 +22,7 @@ from ..errors import Aborted, AlreadyDone, Deadlock, Error, Heuristic, Misuse, S
 from .branch import CLEAN_UP_S, Branch, run_steps
 from .formats import MAX_DURATION_MS, MAX_RECEIPT_CHARACTERS, read_context, read_receipt, write_receipt
 from .opening import Opening
-from .outcome import half_done, judge, rules_out_a_commit, unknown
+from .outcome import half_done, judge
 from .recording import ACTIVE
 from .scope import Scope
 from .setup import Setup
@@ -441,17 +441,17 @@ class Core(Opening):
     async def remaining_doubt(self, io: Waiter) -> Unknown | None:
         """The outcome was unknown, and then a later run claimed the key and failed.
 
-        It returns None if nothing was sent, or the coordinator rules a commit out.
+        It returns None if nothing was sent, or the transaction's own log has aborted it.
         """
-        if not (self._sent and (whole := self.state.whole)):
+        if not self._sent:
             return None
-        with suppress(client.CallError):
-            # With the time, a log that was born later says UNKNOWN instead of NOT_FOUND.
-            outcome = await self.setup.calls.get(io, self.state.id, whole.created, CONFIRM_TIMEOUT_S)
-            if rules_out_a_commit(outcome, self._named_log):
-                return None
+        try:
+            with suppress(client.CallError, Unknown, Heuristic):
+                judge(await self.setup.calls.get(io, self.state.id, None, CONFIRM_TIMEOUT_S), self.state, self._named_log)
+        except Aborted:
+            return None
         why = "a later run found the key free and failed, but the key's database may have lost this commit"
-        return self.state.own(unknown(self.state, why))
+        return self.state.own(Unknown("UNKNOWN", f"{why}; `covenant tx show {self.state.id}` shows it"))
 
     async def _clean_up(self, io: Waiter, was_interrupted: bool) -> None:
         if self.recorded and isinstance(self.key, str):

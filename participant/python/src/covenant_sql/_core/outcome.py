@@ -17,7 +17,7 @@ def judge(outcome: client.Outcome, state: State, named_log: str | None) -> tuple
     if outcome.is_heuristic:
         why = "a branch was decided manually or lost, so only a part may have taken effect"
         raise state.own(Heuristic("HEURISTIC", f"{why}; {look}"))
-    if _is_from(named_log, outcome):
+    if named_log in (None, hex_of(view.xid.lineage_high, view.xid.lineage_low)):
         if isinstance(outcome, client.Committed):
             return outcome.pending
         if isinstance(outcome, client.Aborted):
@@ -26,23 +26,7 @@ def judge(outcome: client.Outcome, state: State, named_log: str | None) -> tuple
     why = outcome.why if isinstance(outcome, client.Unknown) else f"the answer was {types.Outcome.Name(view.outcome)}"
     if isinstance(outcome, client.Committed | client.Aborted):
         why = "the answer came from another log than the one that the branches name"
-    raise unknown(state, why)
-
-
-def unknown(state: State, why: str) -> Unknown:
-    """The error for a commit that was sent, and whose outcome nobody has told."""
-    look = f"`covenant tx show {state.id}` shows it"
-    return Unknown("UNKNOWN", f"the transaction may have committed, or may still commit: {why}; {look}")
-
-
-def rules_out_a_commit(outcome: client.Outcome, named_log: str | None) -> bool:
-    """Whether nothing took effect of a transaction that has lost its key."""
-    is_aborted = isinstance(outcome, client.Aborted) and not outcome.is_heuristic and _is_from(named_log, outcome)
-    return is_aborted or isinstance(outcome, client.NotFound)
-
-
-def _is_from(named_log: str | None, outcome: client.Outcome) -> bool:
-    return named_log in (None, hex_of(outcome.view.xid.lineage_high, outcome.view.xid.lineage_low))
+    raise Unknown("UNKNOWN", f"the transaction may have committed, or may still commit: {why}; {look}")
 
 
 def half_done(aborted: Aborted) -> Heuristic | None:

@@ -15,7 +15,6 @@ import covenant.v1.Types;
 import jakarta.transaction.HeuristicMixedException;
 import java.sql.SQLException;
 import java.time.Duration;
-import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.LinkedHashMap;
@@ -27,9 +26,6 @@ import java.util.concurrent.CompletableFuture;
 final class Completion {
   /** How long the coordinator is asked about a transaction whose key a later run has reached. */
   private static final Duration CONFIRM_TIMEOUT = Duration.ofSeconds(1);
-
-  private static final String MAY_BE_LOST =
-      "a later run found the key free and failed, but the key's database may have lost this commit";
 
   /**
    * Up to this many commits at a time prepare their branches in parallel. With more, the processors
@@ -297,7 +293,9 @@ final class Completion {
               : "the answer was " + outcome.view().getOutcome(),
           null);
     }
-    if (!isOurs(outcome)) {
+    Types.Xid xid = outcome.view().getXid();
+    if (namedLog != null
+        && !namedLog.equals(Global.hex(xid.getLineageHigh(), xid.getLineageLow()))) {
       throw unknown("the answer came from another log than the one that the branches name", null);
     }
     if (outcome instanceof Outcome.Committed committed) {
@@ -333,31 +331,22 @@ final class Completion {
 
   /**
    * The outcome was unknown, and then a later run claimed the key and failed. Returns null if
-   * nothing was sent, or the coordinator rules a commit out.
+   * nothing was sent, or the transaction's own log has aborted it.
    */
   UnknownOutcomeException remainingDoubt() {
     if (sent.isEmpty()) {
       return null;
     }
+    String why =
+        "a later run found the key free and failed, but its database may have lost this commit";
     try {
-      // With the time, a log that was born later says UNKNOWN instead of NOT_FOUND.
-      Instant created = Instant.ofEpochMilli(core.whole().created());
-      Outcome outcome = setup.client.get(state.id, created, CONFIRM_TIMEOUT);
-      if (outcome instanceof Outcome.NotFound
-          || outcome instanceof Outcome.Aborted && !outcome.isHeuristic() && isOurs(outcome)) {
-        return null;
-      }
-    } catch (NotRunException e) {
-      return unknown(MAY_BE_LOST, e);
+      judge(setup.client.get(state.id, null, CONFIRM_TIMEOUT));
+      return unknown(why, null);
+    } catch (AbortedException e) {
+      return null;
+    } catch (NotRunException | UnknownOutcomeException | HeuristicMixedException e) {
+      return unknown(why, null);
     }
-    return unknown(MAY_BE_LOST, null);
-  }
-
-  /** Only the log that the branches name can decide them. */
-  private boolean isOurs(Outcome outcome) {
-    Types.Xid xid = outcome.view().getXid();
-    return namedLog == null
-        || namedLog.equals(Global.hex(xid.getLineageHigh(), xid.getLineageLow()));
   }
 
   private UnknownOutcomeException unknown(String why, Throwable cause) {
