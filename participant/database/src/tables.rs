@@ -13,9 +13,6 @@ use crate::Error;
 use crate::connection::Connection;
 use crate::reads::{Listed, START};
 
-/// The most proofs that one statement deletes.
-const DELETE_CHUNK: usize = 500;
-
 /// The most overdue proofs that one sweep reads, newest first.
 pub(crate) const MAX_SCANNED_PROOFS: usize = 100_000;
 
@@ -257,19 +254,6 @@ impl Tables {
         let (is_gone, proofs) = connection.commit_and_read([&tag, &log], &id).await?;
         let proven = proofs.filter(|(_, found)| is_gone && found.contains(&id.to_string()));
         Ok((is_gone, proven.map(|(stored, _)| marks(stored))))
-    }
-
-    /// Deletes proofs. The mark must be stored first, so that no snapshot lacks both a proof and the mark that explains it
-    /// (A10).
-    pub(crate) async fn delete_proofs(
-        self,
-        connection: &mut Connection,
-        branches: &[BranchId],
-    ) -> Result<(), Error> {
-        for chunk in branches.chunks(DELETE_CHUNK) {
-            connection.delete_proofs(&self.ids(chunk)).await?;
-        }
-        Ok(())
     }
 
     /// The proofs with this agent's tag and one of these deadlines, of any log.

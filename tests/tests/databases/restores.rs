@@ -99,6 +99,43 @@ async fn a22_the_mark_waits_while_a_dump_has_replaced_it_and_not_yet_the_proofs(
     is_listed(&databases, &lost.id, r#"["stock"]"#).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a22_a_whole_dump_keeps_its_proofs_although_the_agent_was_about_to_delete_them() -> Result<()> {
+    let databases = begin(SEPARATE).await?;
+    let agents = databases.agents.as_ref().context("no agents")?;
+    let joins = || agents.stderr().join("\n").matches("the agent has joined").count();
+    for (item, database, prefix, queries) in [
+        (
+            2,
+            &databases.orders,
+            "covenant_agent.",
+            "pg_stat_activity WHERE wait_event_type = 'Lock' AND query",
+        ),
+        (
+            3,
+            &databases.stock,
+            "covenant_",
+            "information_schema.processlist WHERE info",
+        ),
+    ] {
+        let (mut delay, mut restore) = (database.admin_session().await?, database.admin_session().await?);
+        let read = format!("BEGIN; SELECT low_seq FROM {prefix}mark WHERE tag NOT LIKE 't%' FOR UPDATE");
+        let (mark, before): (u64, _) = (delay.value(&read).await?, joins());
+        place(&databases, item).await?;
+        let keep = format!("BEGIN; SELECT * FROM {prefix}proof FOR UPDATE");
+        restore.run(&keep).await?;
+        delay.run("ROLLBACK").await?;
+        let deleting = format!("SELECT 1 FROM {queries} LIKE 'DELETE%proof%'");
+        eventually(async || delay.value::<u8>(&deleting).await).await?;
+        // This is what a dump from the moment before the sweep has.
+        let go_back = format!("UPDATE {prefix}mark SET low_seq = {mark} WHERE tag NOT LIKE 't%'; COMMIT");
+        restore.run(&go_back).await?;
+        eventually(async || (joins() > before).then_some(()).with_context(|| agents.tail())).await?;
+        databases.shows(0, "reconcile", "affected=[]").await?;
+    }
+    Ok(())
+}
+
 /// Waits until a query on the marks waits for a lock. Returns the agent's tables that its session has locked.
 async fn locks_of_the_waiting_agent(orders: &Database) -> Result<String> {
     let locks = "SELECT (SELECT coalesce(string_agg(DISTINCT relname, ' '), '') FROM pg_locks l \

@@ -227,12 +227,7 @@ pub(crate) async fn delete_proofs(connection: &mut Conn, ids: &[XaId]) -> Result
         let key = format!("deadline = {} AND xa_id = '{id}'", id.branch.deadline);
         format!("DELETE p FROM covenant_proof AS p FORCE INDEX (PRIMARY) WHERE {key}; ")
     };
-    let statements = format!("BEGIN; {}COMMIT", String::from_iter(ids.iter().map(delete)));
-    let deleted = connection.query_drop(statements).await;
-    if deleted.is_err() {
-        // A connection that stays in a transaction could not finish branches.
-        let left = connection.query_drop("ROLLBACK").await;
-        left.map_err(|error| Error::Unavailable(Error::from(error).to_string()))?;
-    }
-    Ok(deleted?)
+    Ok(connection
+        .query_drop(String::from_iter(ids.iter().map(delete)))
+        .await?)
 }

@@ -15,6 +15,9 @@ use crate::tables::{self, Start, Tables};
 /// The most proofs that one statement looks for.
 const CHUNK: usize = 2_000;
 
+/// The most proofs that one transaction deletes.
+const DELETE_CHUNK: usize = 500;
+
 /// What to store.
 pub(super) struct Step {
     /// The coordinator's clock.
@@ -101,5 +104,23 @@ impl Progress {
             *inherited = Vec::new();
         }
         Ok(step.low_water <= next.1)
+    }
+
+    /// Deletes proofs below the stored mark (A10). A dump that was loaded since has an older mark and needs its proofs,
+    /// so the deletion commits only if the row still has this one.
+    pub(super) async fn delete_proofs(
+        &self,
+        connection: &mut Connection,
+        branches: &[BranchId],
+    ) -> Result<(), Error> {
+        let stored = *self.stored();
+        for chunk in branches.chunks(DELETE_CHUNK) {
+            let delete = async |connection: &mut Connection| {
+                connection.delete_proofs(&self.tables.ids(chunk)).await?;
+                self.check_marks(stored, self.tables.start(connection).await?)
+            };
+            connection.in_transaction(delete).await?;
+        }
+        Ok(())
     }
 }

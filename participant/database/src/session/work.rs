@@ -203,7 +203,7 @@ impl<'a> Work<'a> {
         let delete = async |connection: &mut Connection| {
             let is_stored = self.progress.store(connection, &step).await?;
             if is_stored {
-                self.tables.delete_proofs(connection, &finished).await?;
+                self.progress.delete_proofs(connection, &finished).await?;
             }
             Ok::<_, Error>(is_stored)
         };
