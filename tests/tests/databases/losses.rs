@@ -1,8 +1,11 @@
 //! After a failover, a restore or a lost log, every half-done transaction is named, and none is doubled (A15 to A18).
 
+use std::time::Instant;
+
 use covenant_client::Wait;
 use covenant_tests::databases::{Databases, Dump, Manual, RESTORE, Setup, Standby, UNDECIDED};
 use covenant_tests::prelude::*;
+use covenant_tests::rogue::{Rogue, hello};
 
 use crate::agent::{LONG, create_tables, has_no_proofs, hold, reason};
 
@@ -206,6 +209,35 @@ async fn a15_no_loss_is_settled_without_its_key_and_the_same_dump_loses_it_again
     dump.load(&databases.orders).await?;
     lists(&databases, &[&lost]).await?;
     retry_is_refused(&databases, 2).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a15_a_settlement_after_a_retirement_waits_for_more_than_a_hello() -> Result<()> {
+    /// How long a settlement waits for the agent of a retired database.
+    const REJOIN_TIME: Duration = Duration::from_secs(10);
+    let setup = Setup {
+        separate_agents: true,
+        ..Setup::default()
+    };
+    let mut databases = setup.start().await?;
+    create_tables(&databases).await?;
+    let dump = Dump::of(&databases.orders).await?;
+    let lost = place(&databases, 1).await?;
+    eventually(async || has_no_proofs(&databases.orders).await).await?;
+    dump.restore(&databases.orders).await?;
+    lists(&databases, &[&lost]).await?;
+    databases.agents.take().context("no agents")?.kill()?;
+    let (retire, began) = (
+        "participant retire orders --reason restored --yes",
+        Instant::now(),
+    );
+    eventually(async || databases.exits(0, retire).await).await?;
+    // An agent looks like this until it finds that its inventory is older than the retirement.
+    let _welcomed = Rogue::join(&databases.coordinator.url(), hello("orders", 1)).await?;
+    let settle = "reconcile settle --all --completed --reason inserted --dry-run";
+    databases.exits(0, settle).await?.prints(&[&lost.id])?;
+    ensure!(began.elapsed() >= REJOIN_TIME, "it did not wait for the agent");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

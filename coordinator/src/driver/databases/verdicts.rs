@@ -23,6 +23,12 @@ impl Driver {
         holder.is_some_and(|lineage| self.machine.is_joined(name, lineage))
     }
 
+    /// Whether this database's agent has a session, and has reported that it has no problem.
+    pub(crate) fn is_well(&self, name: &Name) -> bool {
+        let has_no_problem = |report: &Report| report.summary.problem.is_empty();
+        self.is_connected(name) && self.databases.agents.report(name).is_some_and(has_no_problem)
+    }
+
     /// Why transactions cannot commit in this database, if that is known.
     pub(crate) fn database_problem(&self, name: &Name) -> Option<&str> {
         let reported = self
@@ -36,10 +42,7 @@ impl Driver {
 
     pub(in crate::driver) fn drop_explained_failures(&mut self) {
         let mut failures = std::mem::take(&mut self.operators.tally.failures);
-        let is_well = |report: &Report| report.summary.problem.is_empty();
-        failures.retain(|name| {
-            self.is_connected(name) && self.databases.agents.report(name).is_some_and(is_well)
-        });
+        failures.retain(|name| self.is_well(name));
         self.operators.tally.failures = failures;
     }
 

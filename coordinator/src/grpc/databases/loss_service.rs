@@ -154,14 +154,16 @@ async fn ask(handle: &Handle, name: Name, lookup: Lookup) -> Result<DatabaseEvid
 
 /// Gives the agents of databases that were just retired the time to join. Their inventories would otherwise find a copy
 /// from before the settlement, and list the losses again (A15).
+///
+/// A session alone does not show that. An agent whose inventory is older than the retirement is welcomed too, and leaves
+/// at once to take another. Only an agent that stays reports that it has no problem.
 async fn wait_for_agents(handle: &Handle, ids: &BTreeSet<String>) -> Result<(), Status> {
     loop {
         let ids = ids.clone();
         let is_any_expected = move |driver: &mut Driver| {
             let listed = ids.iter().flat_map(|id| driver.feed.losses.open_of(id));
             let mut names = listed.filter_map(|one| Name::new(&one.database).ok());
-            Ok(names
-                .any(|name| driver.databases.agents.is_just_retired(&name) && !driver.is_connected(&name)))
+            Ok(names.any(|name| driver.databases.agents.is_just_retired(&name) && !driver.is_well(&name)))
         };
         if !handle.call(is_any_expected).await? {
             return Ok(());
