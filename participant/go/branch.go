@@ -15,7 +15,7 @@ type session interface {
 	open(ctx context.Context, l limits) *Error
 	// announce applies the limits to an open branch. It is not done if the branch can run no statement at present.
 	announce(ctx context.Context, l limits) (isDone bool, err *Error)
-	// claim inserts the key, or returns the id of the transaction that used it.
+	// claim inserts the key, or returns the id of the transaction that used it. It follows open, which may have sent it already.
 	claim(ctx context.Context, key string) (earlier string, err *Error)
 	// isolation is the level that the session gives its transactions, as byStrictness spells it.
 	isolation(ctx context.Context) (string, *Error)
@@ -58,7 +58,11 @@ type branch struct {
 	mayBePrepared, isBroken bool
 	// hasWork says that more than savepoints has run or is about to, and hasQuery that one of these statements takes the snapshot.
 	hasWork, hasQuery bool
-	told              told
+	// isExposed says that the application could end the transaction unseen.
+	isExposed bool
+	// isUnread says that the library cannot read the current statement, and isCached that pgx may prepare it.
+	isUnread, isCached bool
+	told               told
 	// isAnnouncedLate says that a savepoint is older than the announcement.
 	hasSavepoints, isAnnouncedLate bool
 	inners                         []*innerTx
@@ -123,7 +127,7 @@ func (b *branch) open(ctx context.Context, children int) *Error {
 			}
 			return noConnection(b.name, err)
 		}
-		b.told = t.due()
+		b.told = b.due()
 		err := b.session.open(ctx, t.limits())
 		for depth := 1; err == nil && depth <= children; depth++ {
 			err = b.savepoint(ctx, savepointAt(depth))

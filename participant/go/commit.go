@@ -83,6 +83,7 @@ func (t *transaction) commit(ctx context.Context) *Error {
 	if err != nil || len(operations) == 0 {
 		return err
 	}
+	askForEarlyAnswer(operations)
 	return t.execute(ctx, operations)
 }
 

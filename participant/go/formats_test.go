@@ -34,6 +34,12 @@ func TestVectors(t *testing.T) {
 	numbers := []string{vector("number"), "ffffffffffff"}
 	equal(t, string(whole.writeList(numbers)), vector("list"))
 	equal(t, whole.readList([]byte(vector("list"))), numbers)
+	lists := map[string][]byte{"a": whole.writeList(numbers), "b": []byte(vector("list_with_key")), "ledger": []byte("own")}
+	askForEarlyAnswer(lists)
+	equal(t, fmt.Sprintf("%s", lists), map[string]string{"a": vector("early_list"), "b": vector("list_with_key") + " early", "ledger": "own"})
+	full := map[string][]byte{"a": []byte(listPrefix + strings.Repeat("0", maxListsBytes-len(listPrefix)-11))}
+	askForEarlyAnswer(full)
+	equal(t, len(full["a"]), maxListsBytes-11)
 	receipt := &covenantv1.Receipt{
 		Child:    child,
 		Branches: []*covenantv1.Branch{{Participant: "orders", Operation: whole.writeList(numbers)}},

@@ -30,15 +30,18 @@ type told int
 
 const (
 	toldNothing told = iota
+	toldMark
 	toldTimeouts
 	toldGlobal
 )
 
-func (t *transaction) due() told {
-	if t.isGlobal.Load() {
+func (b *branch) due() told {
+	if t := b.transaction; t.isGlobal.Load() {
 		return toldGlobal
 	} else if t.timeout > 0 || t.lockTimeout > 0 {
 		return toldTimeouts
+	} else if b.isExposed {
+		return toldMark
 	}
 	return toldNothing
 }
@@ -210,8 +213,13 @@ func (t *transaction) meetCoordinator(open []*branch) *Error {
 	return nil
 }
 
+// unreadable stands for a statement in PostgreSQL whose real text the library does not know.
+const unreadable = "?"
+
 // expect requires the turn. It learns the next statement, which may be empty.
 func (b *branch) expect(next string) {
+	b.isUnread = next == unreadable
+	b.isExposed = b.isExposed || b.isUnread
 	if !b.hasQuery && next != "" {
 		b.hasQuery, b.hasWork = isQuery(next), b.hasWork || !isAboutSavepoint(next)
 	}
@@ -219,7 +227,7 @@ func (b *branch) expect(next string) {
 
 // announce requires the turn. It does nothing unless the branch has yet to tell its database something.
 func (b *branch) announce(ctx context.Context) *Error {
-	due := b.transaction.due()
+	due := b.due()
 	if b.session == nil || b.isBroken || b.told == due {
 		return nil
 	}

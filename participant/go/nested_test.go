@@ -160,7 +160,7 @@ func TestAHiddenCommitInAChildIsAPartialEffect(t *testing.T) {
 	})
 	isKind(t, s.run("", func(ctx context.Context) error {
 		return careless(Nested(ctx, "", s.failing(func(ctx context.Context) error {
-			return errors.Join(s.insert(ctx, 1, both...), s.exec(ctx, "orders", "finish"))
+			return careless(s.insert(ctx, 1, both...), s.exec(ctx, "orders", "finish"))
 		})))
 	}), ErrMisuse, "may have taken effect")
 	equal(t, s.items(), "[1] []")
@@ -262,6 +262,8 @@ func TestTheCommitNamesOnlyWhatWasNotAborted(t *testing.T) {
 	}
 	equal(t, []any{events, len(request.GetBranches()), s.items()}, "[[Flight Trip Seat] 2 [1] [1]]")
 	_, text, _ := strings.Cut(string(request.GetBranches()[0].GetOperation()), " tree:")
+	text, isEarly := strings.CutSuffix(text, " early")
+	equal(t, isEarly, true)
 	sent := &covenantv1.Tree{}
 	succeed(t, proto.Unmarshal(must(base64.RawURLEncoding.DecodeString(text)), sent))
 	for _, n := range sent.GetNodes() {

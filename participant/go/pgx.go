@@ -32,7 +32,7 @@ func (c *Covenant) Pgx(database string) PgxDB {
 }
 
 // start gives no statement outside every transaction.
-func (db PgxDB) start(ctx context.Context, queries ...string) (*statement, error) {
+func (db PgxDB) start(ctx context.Context, how traits, queries ...string) (*statement, error) {
 	in, err := db.origin.route(ctx)
 	if err != nil {
 		return nil, err
@@ -40,7 +40,7 @@ func (db PgxDB) start(ctx context.Context, queries ...string) (*statement, error
 		db.origin.warnIfStray(ctx, queries...)
 		return nil, nil
 	}
-	return db.origin.start(ctx, in, queries...)
+	return db.origin.start(ctx, in, how, queries...)
 }
 
 func (db PgxDB) unjoined() pgxQuerier {
@@ -57,7 +57,7 @@ func isAboutValues(err error) bool {
 
 // Exec is as [pgx.Conn.Exec].
 func (db PgxDB) Exec(ctx context.Context, query string, args ...any) (tag pgconn.CommandTag, err error) {
-	s, err := db.start(ctx, query)
+	s, err := db.start(ctx, traitsOf(args), query)
 	if err != nil {
 		return tag, err
 	} else if s == nil {
@@ -72,7 +72,7 @@ func (db PgxDB) Exec(ctx context.Context, query string, args ...any) (tag pgconn
 
 // Query is as [pgx.Conn.Query]. Close the rows before the block ends.
 func (db PgxDB) Query(ctx context.Context, query string, args ...any) (pgx.Rows, error) {
-	s, err := db.start(ctx, query)
+	s, err := db.start(ctx, traitsOf(args), query)
 	if err != nil {
 		return &pgxRows{err: err}, err
 	} else if s == nil {
@@ -98,7 +98,7 @@ func (db PgxDB) QueryRow(ctx context.Context, query string, args ...any) pgx.Row
 
 // CopyFrom is as [pgx.Conn.CopyFrom].
 func (db PgxDB) CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, rows pgx.CopyFromSource) (count int64, err error) {
-	s, err := db.start(ctx)
+	s, err := db.start(ctx, traits{})
 	if err != nil {
 		return 0, err
 	} else if s == nil {
@@ -114,10 +114,14 @@ func (db PgxDB) CopyFrom(ctx context.Context, table pgx.Identifier, columns []st
 // SendBatch is as [pgx.Conn.SendBatch]. Close the results before the block ends.
 func (db PgxDB) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
 	var queries []string
+	var how traits
 	for _, queued := range batch.QueuedQueries {
 		queries = append(queries, queued.SQL)
+		one := traitsOf(queued.Arguments)
+		// A callback gets the real rows, and with them the connection.
+		how = traits{how.isOpaque || one.isOpaque || queued.Fn != nil, how.isCached || one.isCached}
 	}
-	s, err := db.start(ctx, queries...)
+	s, err := db.start(ctx, how, queries...)
 	if err != nil {
 		return &pgxBatch{err: err}
 	} else if s == nil {
@@ -203,7 +207,15 @@ func (r *pgxRows) read(call func() error) error {
 }
 
 func (r *pgxRows) Scan(targets ...any) error {
-	return r.read(func() error { return r.Rows.Scan(targets...) })
+	return r.read(func() error {
+		if len(targets) == 1 {
+			// A RowScanner gets the real rows, and with them the connection. The mark follows when they are closed.
+			if _, ok := targets[0].(pgx.RowScanner); ok {
+				r.statement.branch.isExposed = true
+			}
+		}
+		return r.Rows.Scan(targets...)
+	})
 }
 
 func (r *pgxRows) Values() (values []any, err error) {

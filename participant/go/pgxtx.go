@@ -75,7 +75,7 @@ func (tx *pgxTx) Rollback(ctx context.Context) error {
 }
 
 func (tx *pgxTx) Prepare(ctx context.Context, name, query string) (description *pgconn.StatementDescription, err error) {
-	s, err := tx.start(ctx, query)
+	s, err := tx.start(ctx, traits{}, query)
 	if err != nil {
 		return nil, err
 	} else if s == nil {

@@ -9,6 +9,7 @@ import (
 	"net"
 	"reflect"
 	"regexp"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -20,12 +21,14 @@ type Pool struct {
 	pgx      *pgxpool.Pool
 	isMySQL  bool
 	isStrict bool
+	// losesStatements is set once a statement that the library has prepared in PostgreSQL was gone, or on another session.
+	losesStatements *atomic.Bool
 }
 
 // Postgres is a pool of database/sql with the driver github.com/jackc/pgx/v5/stdlib or github.com/lib/pq.
 // Run its statements on [Covenant.DB].
 func Postgres(db *sql.DB) Pool {
-	return Pool{sql: db}
+	return Pool{sql: db, losesStatements: new(atomic.Bool)}
 }
 
 // MySQL is a pool of database/sql for MySQL or MariaDB, with the driver github.com/go-sql-driver/mysql.
@@ -36,7 +39,7 @@ func MySQL(db *sql.DB) Pool {
 
 // Pgx is a pool of pgx for PostgreSQL. Run its statements on [Covenant.Pgx].
 func Pgx(pool *pgxpool.Pool) Pool {
-	return Pool{pgx: pool}
+	return Pool{pgx: pool, losesStatements: new(atomic.Bool)}
 }
 
 // Strict makes the pool's handle refuse every statement that belongs to no transaction, unless its context came from [Outside].

@@ -3,102 +3,58 @@ package covenant
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"math"
-	"slices"
+	"encoding/hex"
 	"strconv"
 	"strings"
-	"time"
 )
 
-// pgHoldings asks what a branch holds that has changed no row.
-const pgHoldings = `SELECT CASE
+// docs/reference/sql-branches.md explains these statements.
+const (
+	// pgProve gives a branch with the mark its name, which the function then checks.
+	pgProve = `covenant_agent.prove(CASE WHEN current_setting('covenant.branch', true) = 'open'
+THEN set_config('covenant.branch', $1, true) ELSE $1 END, $2, `
+	pgProveAlways = "SELECT " + pgProve + "'always')"
+	// pgProveIfWritten also says what a branch holds that has changed no row.
+	pgProveIfWritten = "SELECT CASE WHEN " + pgProve + `'if written') THEN 'proof'
 WHEN bool_or(l.mode = 'RowExclusiveLock' AND f.ftrelid IS NOT NULL) THEN 'wrote elsewhere'
 WHEN bool_or(l.locktype = 'advisory' OR (l.locktype = 'relation' AND l.mode <> 'AccessShareLock')) THEN 'holds locks'
 WHEN pg_is_in_recovery() THEN 'is a standby' ELSE 'nothing' END
-FROM pg_locks l LEFT JOIN pg_foreign_table f ON f.ftrelid = l.relation WHERE l.pid = pg_backend_pid()`
+FROM pg_locks l LEFT JOIN pg_foreign_table f ON f.ftrelid = l.relation
+WHERE l.pid = pg_backend_pid() AND pg_current_xact_id_if_assigned() IS NULL`
+	// pgInsertProof makes the checks of the function itself. One that fails gives NULL, which its column refuses.
+	pgInsertProof = `INSERT INTO covenant_agent.proof (deadline, xa_id)
+SELECT CASE WHEN current_setting('covenant.branch', true) IN ('open', $1) THEN $3::int8 END,
+(SELECT $1 FROM covenant_agent.identity WHERE identity || '' = $2)
+WHERE CASE WHEN current_setting('synchronous_commit') IN ('on', 'remote_apply') THEN true
+ELSE set_config('synchronous_commit', 'on', true) = 'on' END`
+
+	pgKey        = "convert_from(decode($1, 'hex'), 'UTF8')"
+	pgAfterClaim = "set_config('lock_timeout', current_setting('covenant.lock_timeout'), true)"
+	// pgClaim gives the id of the transaction that has used the key. If there is none, it puts the lock timeout back.
+	pgClaim = "SELECT coalesce(covenant_agent.claim(" + pgKey + `, $2,
+coalesce(nullif($3, ''), (SELECT identity FROM covenant_agent.identity))), left(` + pgAfterClaim + ", 0))"
+	// pgClaimIfFree gives a row only if the key was free.
+	pgClaimIfFree = "INSERT INTO covenant_agent.key (key, transaction_id) SELECT " + pgKey + `, $2 FROM covenant_agent.identity
+WHERE $3 IN ('', identity || '') AND current_setting('covenant.branch', true) = 'open'
+ON CONFLICT DO NOTHING RETURNING ` + pgAfterClaim
+)
 
 // A postgresSession runs a branch in PostgreSQL, where a failed statement fails the whole transaction.
 type postgresSession struct {
 	*branch
-	// mark is the value of covenant.branch. It is gone if the application has ended the transaction.
+	// mark is the value of covenant.branch, once that is set. The server drops it if the application ends the transaction.
 	mark string
+	// isMarkLate says that a savepoint is older than the mark.
+	isMarkLate bool
+	// prepares says that the application's statements are prepared on this connection, so that the library's can be too.
+	prepares bool
+	// claimed and claimFailure are the answer to the claim that was sent with BEGIN.
+	claimed      string
+	claimFailure error
 	// expected is the status that follows from the statements so far. It serves for drivers that do not tell the server's own.
 	expected byte
 	// firstCause is the failed statement that the server now answers with 25P02.
 	firstCause error
-}
-
-// A pgTimeout is a setting, and the most that the transaction allows for it.
-type pgTimeout struct {
-	name string
-	most time.Duration
-}
-
-// milliseconds rounds up, and is at most what the server accepts.
-func (t pgTimeout) milliseconds() int64 {
-	return min(int64((t.most-1)/time.Millisecond)+1, math.MaxInt32)
-}
-
-func (t pgTimeout) set() string {
-	return fmt.Sprintf("SET LOCAL %s = %d", t.name, t.milliseconds())
-}
-
-// lowering is an expression that sets the timeout, unless the session's own is shorter.
-func (t pgTimeout) lowering() string {
-	return fmt.Sprintf("CASE WHEN current_setting('%[1]s')::interval NOT BETWEEN '1ms' AND '%[2]dms' THEN set_config('%[1]s', '%[2]d', true) END", t.name, t.milliseconds())
-}
-
-// pgDuration reads what SHOW says of a timeout. It is 0 if that is turned off.
-func pgDuration(shown string) time.Duration {
-	digits := strings.TrimRight(shown, "mindhs")
-	count, _ := strconv.Atoi(digits) // Anything else counts as turned off.
-	units := map[string]time.Duration{"ms": time.Millisecond, "s": time.Second, "min": time.Minute, "h": time.Hour, "d": 24 * time.Hour}
-	return time.Duration(count) * units[shown[len(digits):]]
-}
-
-// lowerBySet runs some statements, and then shortens the timeouts that are longer or turned off, without taking a snapshot.
-// Mostly the session has none, so they are set in the same round trip, and taken back where that was wrong.
-func (p *postgresSession) lowerBySet(ctx context.Context, first []string, wanted []pgTimeout) error {
-	var sets, repairs []string
-	for _, timeout := range wanted {
-		first, sets = append(first, "SHOW "+timeout.name), append(sets, timeout.set())
-	}
-	shown, err := p.run(ctx, append(first, sets...)...)
-	if err != nil {
-		return err
-	}
-	for i, ours := range wanted {
-		if own := pgDuration(shown[i]); own > 0 && own < ours.most {
-			repairs = append(repairs, pgTimeout{ours.name, own}.set())
-		}
-	}
-	_, err = p.run(ctx, repairs...)
-	return err
-}
-
-// apply prefers a SELECT, because before PostgreSQL 16 pg_stat_statements keeps an entry for each text of a SET.
-func (p *postgresSession) apply(ctx context.Context, l limits, first ...string) *Error {
-	wanted := []pgTimeout{{"lock_timeout", l.lock}, {"statement_timeout", l.left}, {"idle_in_transaction_session_timeout", l.left}}
-	wanted = slices.DeleteFunc(wanted, func(timeout pgTimeout) bool { return timeout.most <= 0 })
-	if !p.hasQuery {
-		if l.isAnnounced {
-			first = append(first, "SET LOCAL application_name = '"+p.transaction.label()+"'")
-		}
-		return p.explainOwn(p.lowerBySet(ctx, first, wanted))
-	}
-	var values []string
-	if l.isAnnounced {
-		values = append(values, "set_config('application_name', '"+p.transaction.label()+"', true)")
-	}
-	for _, timeout := range wanted {
-		values = append(values, timeout.lowering())
-	}
-	if len(values) > 0 {
-		first = append(first, "SELECT concat("+strings.Join(values, ", ")+")")
-	}
-	_, err := p.run(ctx, first...)
-	return p.explainOwn(err)
 }
 
 func (p *postgresSession) open(ctx context.Context, l limits) *Error {
@@ -115,11 +71,37 @@ func (p *postgresSession) open(ctx context.Context, l limits) *Error {
 	if p.level != "" {
 		begin += " ISOLATION LEVEL " + p.level
 	}
-	p.mark, p.expected = "open", pgActive
+	p.expected = pgActive
+	p.meetDriver()
+	if p.transaction.isClaiming {
+		return p.openAndClaim(ctx, l, pgSQL(begin))
+	}
 	if !p.hasWork {
 		l, p.told = limits{}, toldNothing
 	}
-	return p.apply(ctx, l, begin, "SET LOCAL covenant.branch = '"+p.mark+"'")
+	return p.apply(ctx, l, pgSQL(begin))
+}
+
+// openAndClaim leaves the answer to claim, unless the connection was dead and another one may do.
+func (p *postgresSession) openAndClaim(ctx context.Context, l limits, statements ...pgStatement) *Error {
+	if l != (limits{}) {
+		statements = append(statements, p.selecting(l))
+	}
+	claim := pgClaim
+	if p.prepares {
+		claim = pgClaimIfFree
+	}
+	statements = append(statements, p.beforeClaim(cmp.Or(l.lock, DefaultLockTimeout)), p.claiming(claim, p.transaction.key))
+	p.claimed, p.claimFailure = p.ask(ctx, statements...)
+	if p.claimFailure != nil && !p.isServerError(p.claimFailure) && ctx.Err() == nil {
+		return p.explainOwn(p.claimFailure)
+	}
+	p.isBroken = p.claimFailure != nil && !p.isServerError(p.claimFailure)
+	return nil
+}
+
+func (p *postgresSession) claiming(text, key string) pgStatement {
+	return pgSQL(text, hex.EncodeToString([]byte(key)), p.transaction.id, p.transaction.covenant.directory.identityOf(p.name))
 }
 
 func (p *postgresSession) announce(ctx context.Context, l limits) (bool, *Error) {
@@ -132,27 +114,22 @@ func (p *postgresSession) announce(ctx context.Context, l limits) (bool, *Error)
 
 func (p *postgresSession) claim(ctx context.Context, key string) (string, *Error) {
 	p.hasWritten = true
-	identity := "(SELECT identity FROM covenant_agent.identity)"
-	if known := p.transaction.covenant.directory.identityOf(p.name); known != "" {
-		identity = "'" + known + "'"
+	earlier, err := p.claimed, p.claimFailure
+	if p.prepares && err == nil {
+		if p.claimed != "" {
+			return "", nil
+		}
+		// Only the function tells why the INSERT gave no row.
+		earlier, err = p.ask(ctx, p.claiming(pgClaim, key))
 	}
-	wait := pgTimeout{"lock_timeout", cmp.Or(p.transaction.lockTimeout, DefaultLockTimeout)}
-	claim := fmt.Sprintf("SELECT covenant_agent.claim(convert_from(decode('%x', 'hex'), 'UTF8'), '%s', %s)", key, p.transaction.id, identity)
-	values, err := p.run(ctx, "SELECT set_config('covenant.lock_timeout', current_setting('lock_timeout'), true)", "SELECT "+wait.lowering(),
-		claim, "SELECT set_config('lock_timeout', current_setting('covenant.lock_timeout'), true)")
-	switch {
-	case explainPostgres(err) != nil || sqlState(err) == pgCancelled:
+	if explainPostgres(err) != nil || sqlState(err) == pgCancelled {
 		return "", keyInUse(err)
-	case sqlState(err) == pgNoTable:
-		return "", wrongDatabase(p.name)
-	case err != nil:
-		return "", p.explainOwn(err)
 	}
-	return values[2], nil
+	return earlier, p.explainOwn(err)
 }
 
 func (p *postgresSession) isolation(ctx context.Context) (string, *Error) {
-	level, err := p.ask(ctx, "SHOW transaction_isolation")
+	level, err := p.ask(ctx, pgSQL("SHOW transaction_isolation"))
 	return strings.ToUpper(level), p.explainOwn(err)
 }
 
@@ -165,40 +142,46 @@ func (p *postgresSession) failure() *Error {
 }
 
 func (p *postgresSession) savepoint(ctx context.Context, name string) *Error {
-	_, err := p.run(ctx, "SAVEPOINT "+name)
+	_, err := p.run(ctx, pgSQL("SAVEPOINT "+name))
 	return p.explainOwn(err)
 }
 
 func (p *postgresSession) endSavepoint(ctx context.Context, name string, undo bool) *Error {
-	query := "RELEASE SAVEPOINT " + name
+	var undoing []pgStatement
 	if undo {
-		query, p.expected = "ROLLBACK TO SAVEPOINT "+name+"; "+query, pgActive
+		undoing, p.expected = append(undoing, pgSQL("ROLLBACK TO SAVEPOINT "+name)), pgActive
+		p.afterRollback()
 	}
-	_, err := p.run(ctx, query)
+	_, err := p.run(ctx, append(undoing, pgSQL("RELEASE SAVEPOINT "+name))...)
 	return p.explainOwn(err)
 }
 
-// prove comes before PREPARE TRANSACTION, because after a failed statement that rolls back without an error.
-func (p *postgresSession) prove(mode string) []string {
-	id := p.id().String()
-	name := fmt.Sprintf("SELECT set_config('covenant.branch', '%s', true) WHERE current_setting('covenant.branch', true) = '%s'", id, p.mark)
-	p.mark = id
-	return []string{name, fmt.Sprintf("SELECT covenant_agent.prove('%s', '%s', '%s')::text", id, p.identity, mode)}
+// afterRollback has the next announcement repeat a mark that a rollback to a savepoint may have undone.
+func (p *postgresSession) afterRollback() {
+	if p.isMarkLate {
+		p.mark, p.told = "", toldNothing
+	}
 }
 
+// prepare proves first, because after a failed statement PREPARE TRANSACTION rolls back without an error.
 func (p *postgresSession) prepare(ctx context.Context, always bool) *Error {
-	if always {
-		return p.prepareAfter(ctx, p.prove("always")...)
+	var first []pgStatement
+	if p.takeMark() {
+		// A branch that has only set savepoints was never announced.
+		first = append(first, pgSQL(pgSetMark))
 	}
-	values, err := p.run(ctx, p.prove("if written")...)
-	if err != nil {
-		return p.explainOwn(err)
-	} else if values[len(values)-1] == "true" {
-		return p.prepareAfter(ctx)
+	id := p.id().String()
+	if always && p.prepares {
+		return p.prepareAfter(ctx, append(first, pgSQL(pgInsertProof, id, p.identity, strconv.FormatInt(p.transaction.deadline, 10)))...)
+	} else if always {
+		return p.prepareAfter(ctx, append(first, pgSQL(pgProveAlways, id, p.identity))...)
 	}
-	switch holdings, err := p.ask(ctx, pgHoldings); {
+	p.mark = id
+	switch holdings, err := p.ask(ctx, append(first, pgSQL(pgProveIfWritten, id, p.identity))...); {
 	case err != nil:
 		return p.explainOwn(err)
+	case holdings == "proof":
+		return p.prepareAfter(ctx)
 	case holdings == "wrote elsewhere" || holdings == "holds locks" && p.transaction.child != "":
 		return p.prepare(ctx, true)
 	case p.transaction.child == "":
@@ -215,9 +198,9 @@ func (p *postgresSession) prepare(ctx context.Context, always bool) *Error {
 	return nil
 }
 
-func (p *postgresSession) prepareAfter(ctx context.Context, first ...string) *Error {
+func (p *postgresSession) prepareAfter(ctx context.Context, first ...pgStatement) *Error {
 	p.mayBePrepared = true
-	_, err := p.run(ctx, append(first, "PREPARE TRANSACTION '"+p.id().forPostgres()+"'")...)
+	_, err := p.run(ctx, append(first, pgSQL("PREPARE TRANSACTION '"+p.id().forPostgres()+"'"))...)
 	if err == nil {
 		p.expected = pgIdle
 	}
@@ -225,11 +208,17 @@ func (p *postgresSession) prepareAfter(ctx context.Context, first ...string) *Er
 }
 
 func (p *postgresSession) commitAlone(ctx context.Context) *Error {
-	// After a failed statement, COMMIT would roll back without an error.
-	if mark, err := p.ask(ctx, "SELECT current_setting('covenant.branch', true)"); err != nil {
+	// A COMMIT that was never sent is a plain abort, and not an unknown outcome.
+	if status, err := p.status(); err != nil {
 		return p.explainOwn(err)
-	} else if mark != p.mark {
+	} else if status == pgIdle {
 		return p.endedByApplication()
+	}
+	// With other drivers than pgx, this also finds a failed transaction, whose COMMIT would roll back without an error.
+	if p.isExposed {
+		if err := p.checkMark(ctx); err != nil {
+			return err
+		}
 	}
 	isReplicated, err := p.commit(ctx)
 	if p.expected = pgIdle; err != nil && !p.isServerError(err) {
@@ -245,21 +234,28 @@ func (p *postgresSession) commitAlone(ctx context.Context) *Error {
 func (p *postgresSession) restore(ctx context.Context) error {
 	status, err := p.status()
 	if err == nil && status != pgIdle {
-		_, err = p.run(ctx, "ROLLBACK")
+		_, err = p.run(ctx, pgSQL("ROLLBACK"))
 	}
 	return err
 }
 
 func (p *postgresSession) rollBackPrepared(ctx context.Context) error {
 	p.expected = pgIdle
-	if _, err := p.run(ctx, "ROLLBACK PREPARED '"+p.id().forPostgres()+"'"); sqlState(err) != pgNoSuchObject {
+	if _, err := p.run(ctx, pgSQL("ROLLBACK PREPARED '"+p.id().forPostgres()+"'")); sqlState(err) != pgNoSuchObject {
 		return err
 	}
 	return nil
 }
 
-func (p *postgresSession) admit(_ context.Context, query string) *Error {
-	return refuseEnding(p.name, query, strings.Contains(query, `\`) && p.hasEscapes())
+func (p *postgresSession) admit(ctx context.Context, query string) *Error {
+	if err := refuseEnding(p.name, query, strings.Contains(query, `\`) && p.hasEscapes()); err != nil {
+		return err
+	}
+	if p.isExposed && resetsAll(query) && p.failure() == nil {
+		// The mark that follows this statement would hide an earlier end.
+		return p.checkMark(ctx)
+	}
+	return nil
 }
 
 func refuseEnding(database, query string, hasEscapes bool) *Error {
@@ -277,9 +273,27 @@ func (p *postgresSession) saw(query string, failed error) *Error {
 	} else if p.hasWritten = p.hasWritten || surelyWrites(query); p.expected == pgFailed && mentions(query, "rollback") {
 		p.expected = pgActive
 	}
-	// The next statement would otherwise commit at once.
-	if status, err := p.status(); err == nil && status == pgIdle {
+	if failed == nil && p.isCached && !p.prepares {
+		p.notePrepared()
+	}
+	status, err := p.status()
+	switch isUnchecked := err == nil && status == pgActive && p.isUnread; {
+	case err == nil && status == pgIdle:
+		// The next statement would otherwise commit at once.
 		return p.endedByApplication().from(failed)
+	case isUnchecked && p.mark == "":
+		// A failed transaction could take no mark, and this statement has left it in an unknown way.
+		return p.endedByApplication()
+	case isUnchecked && p.isMarkLate:
+		// A later rollback to a savepoint would repeat the mark, and hide an end.
+		if err := p.checkMark(p.transaction.ctx); err != nil {
+			return err
+		}
+	}
+	if p.mark != "" && !p.isUnread && resetsAll(query) {
+		p.mark, p.told = "", toldNothing
+	} else if p.isMarkLate && mentions(query, "rollback") {
+		p.afterRollback()
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -16,13 +17,16 @@ import (
 
 // The SQLSTATEs that docs/reference/sql-branches.md explains, and a few more.
 const (
+	pgNotNull             = "23502"
 	pgNoTransaction       = "25P01"
 	pgInFailedTransaction = "25P02"
+	pgNoStatement         = "26000"
 	pgNoSavepoint         = "3B001"
 	pgNoSchema            = "3F000"
 	pgNoRight             = "42501"
 	pgNoSuchObject        = "42704"
 	pgNoTable             = "42P01"
+	pgStatementExists     = "42P05"
 	pgOutOfMemory         = "53200"
 	pgWrongState          = "55000"
 	pgCancelled           = "57014"
@@ -36,29 +40,113 @@ const (
 
 var errNotPgx = errors.New("the driver is not pgx")
 
-// withPgx gives access to the protocol, where no cache of statements and no setting of the pool applies.
-func (p *postgresSession) withPgx(use func(*pgconn.PgConn) error) error {
+// A pgStatement is one statement of the library. Its values have no quotes or backslashes, so they are safe in a text too.
+type pgStatement struct {
+	sql    string
+	values []string
+}
+
+func pgSQL(sql string, values ...string) pgStatement {
+	return pgStatement{sql, values}
+}
+
+// asText joins statements, with each value in place of its parameter. No statement has more than nine.
+func asText(statements ...pgStatement) string {
+	var text strings.Builder
+	for i, s := range statements {
+		if i > 0 {
+			text.WriteString("; ")
+		}
+		rest := s.sql
+		for at := strings.IndexByte(rest, '$'); at >= 0; at = strings.IndexByte(rest, '$') {
+			text.WriteString(rest[:at] + "'" + s.values[rest[at+1]-'1'] + "'")
+			rest = rest[at+2:]
+		}
+		text.WriteString(rest)
+	}
+	return text.String()
+}
+
+// traits is what the arguments of an application's statement say about the way in which pgx sends it.
+type traits struct {
+	// isOpaque says that the application's code gets the connection, or may replace the text.
+	isOpaque bool
+	// isCached says that the pool's own mode applies. Without arguments, pgx may send a text in every mode.
+	isCached bool
+}
+
+func traitsOf(args []any) traits {
+	found := traits{isCached: len(args) > 0}
+	for _, arg := range args {
+		if named, ok := arg.(sql.NamedArg); ok {
+			arg = named.Value
+		}
+		switch arg.(type) {
+		case pgx.NamedArgs, pgx.StrictNamedArgs:
+			// These rewrite only the placeholders.
+		case pgx.QueryRewriter:
+			return traits{isOpaque: true}
+		case pgx.QueryExecMode:
+			found.isCached = false
+		}
+	}
+	return found
+}
+
+func (p *postgresSession) withConn(use func(*pgx.Conn) error) error {
 	if p.lease.pgx != nil {
-		return use(p.lease.pgx.Conn().PgConn())
+		return use(p.lease.pgx.Conn())
 	}
 	return p.lease.sql.Raw(func(conn any) error {
 		if stdlib, ok := conn.(interface{ Conn() *pgx.Conn }); ok {
-			return use(stdlib.Conn().PgConn())
+			return use(stdlib.Conn())
 		}
 		return errNotPgx
 	})
 }
 
-// run sends statements until one fails, with pgx in one round trip. It returns the value of each SELECT and SHOW as text.
-func (p *postgresSession) run(ctx context.Context, statements ...string) (values []string, err error) {
+// withPgx gives access to the protocol, where no cache of statements and no setting of the pool applies.
+func (p *postgresSession) withPgx(use func(*pgconn.PgConn) error) error {
+	return p.withConn(func(conn *pgx.Conn) error { return use(conn.PgConn()) })
+}
+
+// preparesKey is the entry of a connection that says whether pgx has prepared a statement of the application on it.
+const preparesKey = "covenant.prepares"
+
+// meetDriver treats every other driver than pgx as exposed, because it shows neither the status nor how it reads a text.
+func (p *postgresSession) meetDriver() {
+	err := p.withPgx(func(conn *pgconn.PgConn) error {
+		p.prepares = conn.CustomData()[preparesKey] == true && !p.pool.losesStatements.Load()
+		return nil
+	})
+	p.isExposed = p.isExposed || err == errNotPgx
+}
+
+// notePrepared follows a statement that has succeeded in the pool's own mode.
+// The mode alone proves nothing, because an application that gives no arguments also works behind an old pooler.
+func (p *postgresSession) notePrepared() {
+	// Other drivers get texts.
+	_ = p.withConn(func(conn *pgx.Conn) error {
+		data := conn.PgConn().CustomData()
+		if data[preparesKey] == nil {
+			data[preparesKey] = conn.Config().DefaultQueryExecMode == pgx.QueryExecModeCacheStatement
+		}
+		p.prepares = data[preparesKey] == true && !p.pool.losesStatements.Load()
+		return nil
+	})
+}
+
+// run sends statements until one fails, with pgx in one round trip. It returns the first value of each as text, or "".
+func (p *postgresSession) run(ctx context.Context, statements ...pgStatement) (values []string, err error) {
 	if len(statements) == 0 {
 		return nil, nil
 	}
-	err = p.withPgx(func(conn *pgconn.PgConn) error {
-		results, err := conn.Exec(ctx, strings.Join(statements, "; ")).ReadAll()
-		for _, result := range results {
+	err = p.withConn(func(conn *pgx.Conn) error {
+		results, err := p.send(ctx, conn, statements)
+		values = make([]string, len(statements))
+		for i, result := range results {
 			if len(result.Rows) > 0 {
-				values = append(values, string(result.Rows[0][0]))
+				values[i] = string(result.Rows[0][0])
 			}
 		}
 		return err
@@ -67,6 +155,31 @@ func (p *postgresSession) run(ctx context.Context, statements ...string) (values
 		return runInTurn(ctx, p.lease.sql, statements)
 	}
 	return values, err
+}
+
+// send may prepare the statements that have values. There is only one Sync, so the server skips all that follow a failure.
+func (p *postgresSession) send(ctx context.Context, conn *pgx.Conn, statements []pgStatement) ([]*pgconn.Result, error) {
+	if !p.prepares || !slices.ContainsFunc(statements, func(s pgStatement) bool { return len(s.values) > 0 }) {
+		return conn.PgConn().Exec(ctx, asText(statements...)).ReadAll()
+	}
+	var batch pgconn.Batch
+	for _, s := range statements {
+		if len(s.values) == 0 {
+			batch.ExecParams(s.sql, nil, nil, nil, nil)
+			continue
+		}
+		// pgx asks the server only the first time, and again after DeallocateAll.
+		prepared, err := conn.Prepare(ctx, s.sql, s.sql)
+		if err != nil {
+			return nil, err
+		}
+		values := make([][]byte, len(s.values))
+		for i, value := range s.values {
+			values[i] = []byte(value)
+		}
+		batch.ExecPrepared(prepared.Name, values, nil, nil)
+	}
+	return conn.PgConn().ExecBatch(ctx, &batch).ReadAll()
 }
 
 // commit sends COMMIT. With pgx it reads the answer itself, because only a notice says that the wait for a standby was cancelled.
@@ -85,6 +198,11 @@ func (p *postgresSession) commit(ctx context.Context) (isReplicated bool, err er
 			switch message := message.(type) {
 			case *pgproto3.NoticeResponse:
 				isReplicated = isReplicated && message.Routine != "SyncRepWaitForLSN"
+			case *pgproto3.CommandComplete:
+				// After a failed statement, the server rolls back without an error.
+				if string(message.CommandTag) != "COMMIT" {
+					refusal = &pgconn.PgError{Severity: "ERROR", SeverityUnlocalized: "ERROR", Code: pgInFailedTransaction, Message: "COMMIT has rolled back"}
+				}
 			case *pgproto3.ErrorResponse:
 				refusal = pgconn.ErrorResponseToPgError(message)
 			case *pgproto3.ReadyForQuery:
@@ -93,36 +211,38 @@ func (p *postgresSession) commit(ctx context.Context) (isReplicated bool, err er
 		}
 	})
 	if err == errNotPgx {
-		_, err = runInTurn(ctx, p.lease.sql, []string{"COMMIT"})
+		_, err = runInTurn(ctx, p.lease.sql, []pgStatement{pgSQL("COMMIT")})
 	}
 	return isReplicated, err
 }
 
-func runInTurn(ctx context.Context, conn *sql.Conn, statements []string) (values []string, err error) {
-	hasValue := func(text string) bool { return strings.HasPrefix(text, "SELECT") || strings.HasPrefix(text, "SHOW") }
-	for len(statements) > 0 && err == nil {
-		count := 1
-		if hasValue(statements[0]) {
+func runInTurn(ctx context.Context, conn *sql.Conn, statements []pgStatement) (values []string, err error) {
+	hasValue := func(s pgStatement) bool {
+		return strings.HasPrefix(s.sql, "SELECT") || strings.HasPrefix(s.sql, "SHOW")
+	}
+	values = make([]string, len(statements))
+	for at, end := 0, 0; at < len(statements) && err == nil; at = end {
+		if end = at + 1; hasValue(statements[at]) {
 			var value sql.NullString
-			if err = conn.QueryRowContext(ctx, statements[0]).Scan(&value); err == nil {
-				values = append(values, value.String)
-			} else if err == sql.ErrNoRows {
-				err = nil
-			}
-		} else {
-			for count < len(statements) && !hasValue(statements[count]) {
-				count++
-			}
-			_, err = conn.ExecContext(ctx, strings.Join(statements[:count], "; "))
+			err = conn.QueryRowContext(ctx, asText(statements[at])).Scan(&value)
+			values[at] = value.String
+			continue
 		}
-		statements = statements[count:]
+		for end < len(statements) && !hasValue(statements[end]) {
+			end++
+		}
+		_, err = conn.ExecContext(ctx, asText(statements[at:end]...))
 	}
 	return values, err
 }
 
-func (p *postgresSession) ask(ctx context.Context, query string) (string, error) {
-	values, err := p.run(ctx, query)
-	return cmp.Or(values...), err
+// ask returns the value of the last statement.
+func (p *postgresSession) ask(ctx context.Context, statements ...pgStatement) (string, error) {
+	values, err := p.run(ctx, statements...)
+	if err != nil {
+		return "", err
+	}
+	return values[len(values)-1], nil
 }
 
 func (p *postgresSession) status() (status byte, err error) {
@@ -199,16 +319,22 @@ func (p *postgresSession) explainOwn(err error) *Error {
 		return unreachable(p.name, err)
 	}
 	said := serverSaid(err)
+	isOfProof := said.Code == pgNotNull && said.SchemaName == "covenant_agent"
 	switch isFromPrepare := said.Routine == "MarkAsPreparing"; {
 	case said.Code == pgInFailedTransaction:
 		return cmp.Or(explainPostgres(p.firstCause), swallowed(p.name, cmp.Or(p.firstCause, err)))
-	case said.Code == pgEndedByApplication:
+	case said.Code == pgEndedByApplication || isOfProof && said.ColumnName == "deadline":
 		return p.endedByApplication()
 	case said.Code == pgNoTransaction || said.Code == pgNoSavepoint:
 		// COMMIT AND CHAIN leaves the connection in a new transaction, which lacks a child's savepoint.
 		return partial("ENDED_BY_APPLICATION", "the application ran COMMIT or ROLLBACK in %s, or ended an older savepoint inside a child (%v), so a part of its work may have taken effect there; remove that statement", p.name, err).from(err)
-	case said.Code == pgOtherDatabase || said.Code == pgNoSchema:
+	case said.Code == pgOtherDatabase || said.Code == pgNoSchema || isOfProof || said.Code == pgNoTable && strings.Contains(said.Message, "covenant_agent"):
 		return wrongDatabase(p.name)
+	case p.prepares && (said.Code == pgNoStatement || said.Code == pgStatementExists):
+		p.pool.losesStatements.Store(true)
+		lost := newError(ErrAborted, "DATABASE_ERROR", "%s does not keep prepared statements (%v); the library sends texts from now on, so run it again", p.name, err).from(err)
+		lost.isWorthANewRun = true
+		return lost
 	case said.Code == pgNoRight:
 		return notAllowed(p.name, err)
 	case said.Code == pgWrongState && isFromPrepare:

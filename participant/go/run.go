@@ -237,8 +237,9 @@ func (t *transaction) claimKey() *Error {
 }
 
 func (t *transaction) claimInDatabase() (earlier string, _ *Error) {
+	t.isClaiming = true
 	s, err := t.root.statement(t.ctx, t.covenant.keysIn, "", "SELECT")
-	if err != nil {
+	if t.isClaiming = false; err != nil {
 		return "", err
 	}
 	defer s.leave()

@@ -120,13 +120,13 @@ func (p *proxy) Ping(ctx context.Context) error {
 }
 
 // send runs one statement where it belongs. The statement ends with the call, unless that gives its runner something to close.
-func (p *proxy) send(ctx context.Context, query string, call func(context.Context, querier, runner) (isDone bool, err error)) error {
+func (p *proxy) send(ctx context.Context, query string, how traits, call func(context.Context, querier, runner) (isDone bool, err error)) error {
 	in, err := p.route(ctx)
 	if err != nil {
 		return err
 	}
 	if in != nil {
-		s, err := p.start(ctx, in, query)
+		s, err := p.start(ctx, in, how, query)
 		if err != nil {
 			return err
 		}
@@ -208,16 +208,17 @@ func arguments(values []driver.NamedValue) []any {
 
 func (p *proxy) ExecContext(ctx context.Context, query string, values []driver.NamedValue) (driver.Result, error) {
 	var kept proxyResult
-	err := p.send(ctx, query, func(ctx context.Context, on querier, _ runner) (bool, error) {
-		return true, kept.keep(on.ExecContext(ctx, query, arguments(values)...))
+	args := arguments(values)
+	err := p.send(ctx, query, traitsOf(args), func(ctx context.Context, on querier, _ runner) (bool, error) {
+		return true, kept.keep(on.ExecContext(ctx, query, args...))
 	})
 	return kept, err
 }
 
 func (p *proxy) QueryContext(ctx context.Context, query string, values []driver.NamedValue) (driver.Rows, error) {
-	r := &proxyRows{}
-	if err := p.send(ctx, query, func(ctx context.Context, on querier, statement runner) (_ bool, err error) {
-		if r.rows, err = on.QueryContext(ctx, query, arguments(values)...); err != nil {
+	r, args := &proxyRows{}, arguments(values)
+	if err := p.send(ctx, query, traitsOf(args), func(ctx context.Context, on querier, statement runner) (_ bool, err error) {
+		if r.rows, err = on.QueryContext(ctx, query, args...); err != nil {
 			return true, err
 		}
 		r.statement = statement
@@ -241,7 +242,7 @@ func (p *proxy) PrepareContext(ctx context.Context, query string) (driver.Stmt, 
 	}
 	copying := &copyStmt{proxyStmt: text}
 	// The context is meant only for the preparation, but the statement lasts until its last row.
-	return copying, p.send(context.WithoutCancel(ctx), query, func(ctx context.Context, on querier, statement runner) (_ bool, err error) {
+	return copying, p.send(context.WithoutCancel(ctx), query, traits{}, func(ctx context.Context, on querier, statement runner) (_ bool, err error) {
 		if copying.real, err = on.PrepareContext(ctx, query); err == nil {
 			copying.statement = statement
 			statement.keepOpen(copying.real.Close)

@@ -28,6 +28,27 @@ func endingIn(text string, hasEscapes bool) string {
 	return ""
 }
 
+// commonCommands need not be complete, because any other only costs a mark.
+var commonCommands = strings.Fields(`SELECT INSERT UPDATE DELETE MERGE WITH SAVEPOINT RELEASE ROLLBACK SET RESET SHOW LOCK CALL DO
+	VALUES TABLE COPY CREATE ALTER DROP TRUNCATE COMMENT GRANT REVOKE REFRESH ANALYZE EXPLAIN NOTIFY LISTEN DECLARE FETCH MOVE CLOSE`)
+
+// isHardToRead reports whether pgx may take a text for the name of a prepared statement, or endingIn can only guess at a body in it.
+func isHardToRead(text string) bool {
+	return !slices.Contains(commonCommands, firstWord(text)) || !strings.ContainsAny(text, " \t\n") || strings.Contains(text, ";") && mentions(text, "atomic")
+}
+
+// resetsAll reports whether a text for PostgreSQL has the statement RESET ALL, which removes the mark.
+func resetsAll(text string) bool {
+	if mentions(text, "reset") {
+		for words := range statementsIn(text, false) {
+			if slices.Equal(words, []string{"RESET", "ALL"}) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // surelyWrites may miss a write. The server is then asked, which costs a round trip.
 func surelyWrites(text string) bool {
 	word := firstWord(text)

@@ -35,9 +35,13 @@ type statement struct {
 }
 
 // start begins one of the application's statements, or a batch, in the scope that route has given.
-func (o origin) start(ctx context.Context, in *scope, queries ...string) (*statement, error) {
+func (o origin) start(ctx context.Context, in *scope, how traits, queries ...string) (*statement, error) {
 	text := strings.Join(queries, "\n;")
-	s, err := in.statement(ctx, o.database, "", cmp.Or(text, "COPY"))
+	next := cmp.Or(text, "COPY")
+	if !o.pool().isMySQL && (how.isOpaque || slices.ContainsFunc(queries, isHardToRead)) {
+		next = unreadable
+	}
+	s, err := in.statement(ctx, o.database, "", next)
 	if err != nil {
 		return nil, err
 	}
@@ -50,7 +54,7 @@ func (o origin) start(ctx context.Context, in *scope, queries ...string) (*state
 		defer s.leave()
 		return nil, in.transaction.fail(err)
 	}
-	s.query = text
+	s.query, b.isCached = text, how.isCached
 	b.noteStatement(o.inner, len(queries) != 1 || !looksLikeARead(s.query))
 	return s, nil
 }

@@ -28,7 +28,9 @@ type transaction struct {
 	// timeout and lockTimeout are 0 unless the application gave them.
 	timeout, lockTimeout time.Duration
 	isTest               bool
-	root                 *scope
+	// isClaiming is set before the block runs, while the branch of the key is opened.
+	isClaiming bool
+	root       *scope
 	// ctx ends at the deadline, with the application's context, and at the clean-up. Statements end with it.
 	ctx    context.Context
 	cancel context.CancelCauseFunc

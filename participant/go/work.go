@@ -137,6 +137,25 @@ func attachKey(operations map[string][]byte, database, key string) {
 	}
 }
 
+// askForEarlyAnswer lets the agents answer before they have read the proofs, if the lists have room for that word.
+func askForEarlyAnswer(operations map[string][]byte) {
+	lists, size := make(map[string][]byte, len(operations)), 0
+	for name, list := range operations {
+		if !bytes.HasPrefix(list, []byte(listPrefix)) {
+			continue
+		}
+		end := " tree: early"
+		if bytes.Contains(list, []byte(" tree:")) {
+			end = " early"
+		}
+		lists[name] = append(slices.Clip(list), end...)
+		size += len(lists[name])
+	}
+	if size <= maxListsBytes {
+		maps.Copy(operations, lists)
+	}
+}
+
 // listsToRelease divides the branches into requests that have each database once, and no list that is too long.
 func (w *work) listsToRelease(whole stamp) [][]*covenantv1.Branch {
 	var requests [][]*covenantv1.Branch
