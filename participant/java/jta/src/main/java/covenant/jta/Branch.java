@@ -22,13 +22,6 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   /** How long a statement may go on after the deadline, before its connection is cut. */
   private static final long GRACE_MS = 1_000;
 
-  /** What a session has been told about its transaction. */
-  private enum Told {
-    NOTHING,
-    TIMEOUTS,
-    GLOBAL
-  }
-
   final Core core;
   final State state;
   final CovenantDataSource source;
@@ -67,12 +60,8 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   /** How many nested transactions have their savepoints here. */
   private int depth;
 
-  private Told told = Told.NOTHING;
+  final Told told = new Told(this);
 
-  /** What was told before any savepoint, so that no rollback undoes it. */
-  private Told toldAtStart = Told.NOTHING;
-
-  private boolean hasSavepoint;
   private boolean wasAutoCommit;
   private int isolationBefore = DEFAULT_ISOLATION;
 
@@ -107,7 +96,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
 
   /** Runs before a call that may set a savepoint. */
   void beforeSavepoint() {
-    hasSavepoint = true;
+    told.beforeSavepoint();
   }
 
   /** Lowers the timeouts, and labels a global session. It returns false if it must wait. */
@@ -243,18 +232,12 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     enterChildren();
   }
 
-  private Told due() {
-    boolean hasTimeouts = state.hasDeadline() || state.hasLockTimeout();
-    return state.isCoordinated() ? Told.GLOBAL : hasTimeouts ? Told.TIMEOUTS : Told.NOTHING;
-  }
-
   /** Tells the session what it does not know yet. The caller holds {@link #use}. */
   void announce() {
-    Told due = due();
+    Told.Level due = told.lacking();
     try {
-      if (isOpen && told != due && sendAnnouncement()) {
-        told = due;
-        toldAtStart = hasSavepoint ? toldAtStart : due;
+      if (isOpen && due != null && sendAnnouncement()) {
+        told.sent(due);
       }
     } catch (SQLException | RuntimeException e) {
       throw explain(e);
@@ -272,13 +255,9 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     }
   }
 
-  boolean mayLoseAnnouncement() {
-    return toldAtStart != due();
-  }
-
   /** Repeats what a rollback to a savepoint may have undone. The caller holds {@link #use}. */
   void announceAgain() {
-    told = toldAtStart;
+    told.rolledBack();
     announceUnlessStreaming();
   }
 

@@ -228,7 +228,8 @@ final class Completion {
                       .setSeconds(whole.created() / 1000)
                       .setNanos((int) (whole.created() % 1000) * 1_000_000))
               .addAllBranches(
-                  Work.withKey(core.work.branches(whole, own, tree), core.setup.keysIn, core.key))
+                  Work.forExecute(
+                      core.work.branches(whole, own, tree), core.setup.keysIn, core.key))
               .addAllEvents(core.work.events)
               .setWait(Transaction.Wait.WAIT_COMPLETED)
               .build();
@@ -317,16 +318,16 @@ final class Completion {
    * may know more. Returns where the effects may not be visible yet.
    */
   List<String> confirm() throws HeuristicMixedException {
+    List<String> names;
     try {
-      return sent.isEmpty() ? List.of() : judge(setup.client.get(state.id, null, CONFIRM_TIMEOUT));
+      names = sent.isEmpty() ? List.of() : judge(setup.client.get(state.id, null, CONFIRM_TIMEOUT));
     } catch (AbortedException e) {
       throw heuristic("the transaction was aborted, but the branch with its key has committed");
     } catch (NotRunException | UnknownOutcomeException e) {
-      return sent.stream()
-          .map(Transaction.Branch::getParticipant)
-          .filter(name -> !name.equals(setup.keysIn))
-          .toList();
+      names = sent.stream().map(Transaction.Branch::getParticipant).toList();
     }
+    // The key has been read there, although the agent may not have read the proof yet.
+    return names.stream().filter(name -> !name.equals(setup.keysIn)).toList();
   }
 
   /**

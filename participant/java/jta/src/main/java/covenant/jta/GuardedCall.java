@@ -86,9 +86,9 @@ final class GuardedCall {
       use();
       branch.start();
       if (name.equals("unwrap")) {
+        branch.isUnwrapped = true;
         branch.startFor(null);
         branch.lastUsed = branch.connection();
-        branch.isUnwrapped = true;
       }
       return call(Guard.Kind.OTHER, null);
     }
@@ -295,7 +295,8 @@ final class GuardedCall {
         guard.handle.hasWritten = true;
         hook.changed();
       }
-      if (sql != null && branch.mayLoseAnnouncement() && ROLLBACK.matcher(sql).find()) {
+      if (branch.told.mayBeUndone()
+          && (sql == null ? kind == Guard.Kind.BATCH : ROLLBACK.matcher(sql).find())) {
         branch.announceAgain();
       }
     }

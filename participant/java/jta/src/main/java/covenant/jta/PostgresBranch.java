@@ -7,12 +7,8 @@ import java.sql.SQLException;
 import java.sql.SQLWarning;
 import java.sql.Statement;
 import java.util.ArrayList;
-import java.util.Iterator;
-import java.util.LinkedHashMap;
 import java.util.List;
-import java.util.Map;
 import java.util.Set;
-import java.util.StringJoiner;
 
 /**
  * A branch in PostgreSQL. Auto-commit is off, so the driver sends BEGIN with the first statement.
@@ -29,40 +25,43 @@ final class PostgresBranch extends Branch {
 
   private static final Set<String> AT_SAVEPOINTS = Set.of("SAVEPOINT", "RELEASE", "ROLLBACK");
 
-  private static final Map<String, Long> UNITS_MS =
-      Map.of("", 1L, "ms", 1L, "s", 1_000L, "min", 60_000L, "h", 3_600_000L, "d", 86_400_000L);
-
   /** No such setting exists, so reading it fails, and the server skips the rest of the text. */
   private static final String ENDED = "covenant.ended_by_application";
 
   private static final String CHECK =
       "SELECT current_setting(CASE WHEN current_setting('covenant.branch', true) = 'open'"
           + (" THEN 'covenant.branch' ELSE '" + ENDED + "' END)");
+
+  /** Gives a branch with the mark its name, which `prove` then checks. */
   private static final String NAME =
-      "SELECT set_config('covenant.branch', %s, true)"
-          + " WHERE current_setting('covenant.branch', true) = 'open'; ";
-  private static final String LOWER =
-      "CASE WHEN current_setting('%1$s')::interval NOT BETWEEN '1ms' AND '%2$sms'"
-          + " THEN set_config('%1$s', '%2$s', true) END";
+      "CASE WHEN current_setting('covenant.branch', true) = 'open'"
+          + " THEN set_config('covenant.branch', %1$s, true) ELSE %1$s END";
 
-  /** The wait for a key has a lock timeout even if the rest of the transaction has none. */
-  private static final String CLAIM =
-      "SELECT set_config('covenant.lock_timeout', current_setting('lock_timeout'), true);"
-          + " SELECT set_config('lock_timeout', ?, true)"
-          + " WHERE current_setting('lock_timeout')::interval NOT BETWEEN '1ms' AND ?::interval;"
-          + " SELECT covenant_agent.claim(?, ?, %s);"
-          + " SELECT set_config('lock_timeout', current_setting('covenant.lock_timeout'), true)";
-
-  private static final String HOLDINGS =
-      "SELECT CASE WHEN bool_or(l.mode = 'RowExclusiveLock' AND f.ftrelid IS NOT NULL)"
+  private static final String PROVE_IF_WRITTEN =
+      ("SELECT CASE WHEN covenant_agent.prove(" + NAME.formatted("?") + ", ?, 'if written')")
+          + " THEN 'proof' WHEN bool_or(l.mode = 'RowExclusiveLock' AND f.ftrelid IS NOT NULL)"
           + " THEN 'wrote elsewhere' WHEN bool_or(l.locktype = 'advisory'"
           + " OR (l.locktype = 'relation' AND l.mode <> 'AccessShareLock')) THEN 'locks'"
           + " WHEN pg_is_in_recovery() THEN 'standby' ELSE 'nothing' END"
           + " FROM pg_locks l LEFT JOIN pg_foreign_table f ON f.ftrelid = l.relation"
-          + " WHERE l.pid = pg_backend_pid()";
+          + " WHERE l.pid = pg_backend_pid() AND pg_current_xact_id_if_assigned() IS NULL";
 
-  /** The opening statements, until they are sent together with the announcement or alone. */
-  private String unsent = "";
+  private static final String SAVE_LOCK_TIMEOUT =
+      "set_config('covenant.lock_timeout', current_setting('lock_timeout'), true)";
+  private static final String RESTORE_LOCK_TIMEOUT =
+      "set_config('lock_timeout', current_setting('covenant.lock_timeout'), true)";
+
+  /** The wait for a key has a lock timeout even if the rest of the transaction has none. */
+  private static final String CLAIM_IF_FREE =
+      ("SELECT " + PostgresLimits.lowering("lock_timeout", SAVE_LOCK_TIMEOUT))
+          + "; INSERT INTO covenant_agent.key (key, transaction_id) SELECT ?, ?"
+          + " FROM covenant_agent.identity WHERE ? IN ('', identity || '')"
+          + (" ON CONFLICT DO NOTHING RETURNING " + RESTORE_LOCK_TIMEOUT);
+
+  private static final String CLAIM =
+      "SELECT covenant_agent.claim(?, ?,"
+          + " coalesce(nullif(?, ''), (SELECT identity FROM covenant_agent.identity)));"
+          + (" SELECT " + RESTORE_LOCK_TIMEOUT);
 
   /** More than savepoints has run, or is about to. Until then the branch holds no lock. */
   private boolean hasWork;
@@ -95,24 +94,8 @@ final class PostgresBranch extends Branch {
       source.dialect = hasEscapes ? SqlText.Dialect.ESCAPING : SqlText.Dialect.STANDARD;
     }
     String modes = isolationStatement() + (isReadOnly ? "SET TRANSACTION READ ONLY; " : "");
-    unsent = modes + "SET LOCAL covenant.branch = 'open'; ";
-    announce();
     if (!modes.isEmpty()) {
-      // They must precede the queries that the driver sends by itself.
-      finishOpening();
-    }
-  }
-
-  private void finishOpening() {
-    String sql = unsent;
-    unsent = "";
-    try {
-      if (!sql.isEmpty()) {
-        run(sql);
-      }
-    } catch (SQLException | RuntimeException e) {
-      lease.cut();
-      throw explain(e);
+      run(modes);
     }
   }
 
@@ -124,13 +107,6 @@ final class PostgresBranch extends Branch {
       hasWork |= !AT_SAVEPOINTS.contains(word) || sql.contains(";");
     }
     start();
-    finishOpening();
-  }
-
-  @Override
-  void beforeSavepoint() {
-    super.beforeSavepoint();
-    finishOpening();
   }
 
   @Override
@@ -138,22 +114,11 @@ final class PostgresBranch extends Branch {
     if (!hasWork) {
       return false;
     }
-    Map<String, Long> timeouts = new LinkedHashMap<>();
-    if (state.hasLockTimeout()) {
-      timeouts.put("lock_timeout", state.lockTimeoutMs());
-    }
-    if (state.hasDeadline()) {
-      timeouts.put("statement_timeout", state.leftMs());
-      timeouts.put("idle_in_transaction_session_timeout", state.leftMs());
-    }
-    String label = state.isCoordinated() ? core.whole().label() : null;
-    String opening = unsent;
-    unsent = "";
     try {
       if (hasQuery) {
-        run(opening + selecting(label, timeouts));
+        new PostgresLimits(this).select();
       } else {
-        setWithoutSnapshot(opening, label, timeouts);
+        new PostgresLimits(this).setWithoutSnapshot();
       }
     } catch (SQLException e) {
       if (IN_FAILED_TRANSACTION.equals(e.getSQLState())) {
@@ -162,46 +127,6 @@ final class PostgresBranch extends Branch {
       throw e;
     }
     return true;
-  }
-
-  private static String selecting(String label, Map<String, Long> timeouts) {
-    StringJoiner select = new StringJoiner(", ", "SELECT ", "");
-    if (label != null) {
-      select.add("set_config('application_name', '" + label + "', true)");
-    }
-    timeouts.forEach((key, ms) -> select.add(LOWER.formatted(key, ms.toString())));
-    return select.toString();
-  }
-
-  /** Before PostgreSQL 16, pg_stat_statements keeps an entry for each of these texts. */
-  private void setWithoutSnapshot(String opening, String label, Map<String, Long> timeouts)
-      throws SQLException {
-    StringBuilder sql = new StringBuilder(opening);
-    if (label != null) {
-      sql.append("SET LOCAL application_name = '" + label + "'; ");
-    }
-    // Few sessions have a stricter timeout, so it saves a round trip to set theirs back afterwards.
-    timeouts.forEach((key, ms) -> sql.append("SHOW " + key + "; " + setLocal(key, ms)));
-    Iterator<String> own = query(sql.toString()).iterator();
-    StringBuilder stricter = new StringBuilder();
-    timeouts.forEach(
-        (key, ms) -> {
-          long ownMs = millis(own.next());
-          stricter.append(ownMs != 0 && ownMs < ms ? setLocal(key, ownMs) : "");
-        });
-    if (!stricter.isEmpty()) {
-      run(stricter.toString());
-    }
-  }
-
-  private static String setLocal(String setting, long ms) {
-    return "SET LOCAL " + setting + " = " + ms + "; ";
-  }
-
-  /** Reads a time as SHOW spells it, such as 1500ms or 2min. */
-  private static long millis(String shown) {
-    int digits = (int) shown.chars().takeWhile(Character::isDigit).count();
-    return Long.parseLong(shown.substring(0, digits)) * UNITS_MS.get(shown.substring(digits));
   }
 
   /** During a COPY on the driver's own connection, another statement would wait for its end. */
@@ -221,7 +146,7 @@ final class PostgresBranch extends Branch {
   }
 
   /** Runs a text, and returns the first value of each statement that has columns, or null. */
-  private List<String> query(String sql, String... values) throws SQLException {
+  List<String> query(String sql, String... values) throws SQLException {
     if (values.length == 0) {
       // A text with an id or a time in it would only fill the driver's cache.
       try (Statement statement = lease.direct().createStatement()) {
@@ -254,32 +179,33 @@ final class PostgresBranch extends Branch {
   String claim(String key, String expected) throws SQLException {
     hasWritten = true;
     String wait = state.lockTimeoutMs() + "ms";
-    String own = "(SELECT identity FROM covenant_agent.identity)";
-    return (expected == null
-            ? query(CLAIM.formatted(own), wait, wait, key, state.id)
-            : query(CLAIM.formatted("?"), wait, wait, key, state.id, expected))
-        .get(2);
+    String identity = expected == null ? "" : expected;
+    boolean wasFree = query(CLAIM_IF_FREE, wait, wait, key, state.id, identity).get(1) != null;
+    return wasFree ? null : query(CLAIM, key, state.id, identity).get(0);
   }
 
   @Override
   void prepare(boolean always) throws SQLException {
     checkStatements();
-    finishOpening();
-    String id = xaId().toString();
-    String prepare = "PREPARE TRANSACTION '" + xaId().forPostgres() + "'";
-    String prove = "SELECT covenant_agent.prove('" + id + "', '" + identity + "', 'always'); ";
+    // The proof needs the mark, which a branch without a statement lacks.
+    hasWork = true;
+    hasQuery = true;
+    announce();
+    XaId xaId = xaId();
+    String id = xaId.toString();
+    String prepare = "PREPARE TRANSACTION '" + xaId.forPostgres() + "'";
+    String prove =
+        ("SELECT covenant_agent.prove(" + NAME.replace("%1$s", "'" + id + "'"))
+            + (", '" + identity + "', 'always'); ");
     if (always || hasWritten) {
-      prepareBy(NAME.formatted("'" + id + "'") + prove + prepare);
+      prepareBy(prove + prepare);
       return;
     }
-    String ask = NAME.formatted("?") + "SELECT covenant_agent.prove(?, ?, 'if written')::text";
-    if (query(ask, id, id, identity).get(1).equals("true")) {
-      prepareBy(prepare);
-      return;
-    }
-    String holdings = query(HOLDINGS).get(0);
+    String holdings = query(PROVE_IF_WRITTEN, id, id, identity).get(0);
     boolean isCalled = core.child != null;
-    if (holdings.equals("wrote elsewhere") || (isCalled && holdings.equals("locks"))) {
+    if (holdings.equals("proof")) {
+      prepareBy(prepare);
+    } else if (holdings.equals("wrote elsewhere") || (isCalled && holdings.equals("locks"))) {
       prepareBy(prove + prepare);
     } else if (isCalled && holdings.equals("nothing")) {
       // Only PREPARE shows a waiting notification, which the rollback would lose.
@@ -297,13 +223,17 @@ final class PostgresBranch extends Branch {
   @Override
   void commitAlone() throws SQLException, UnknownOutcomeException {
     checkStatements();
-    finishOpening();
-    boolean isReplicated = true;
-    try (PreparedStatement statement = lease.direct().prepareStatement(CHECK + "; COMMIT")) {
-      statement.execute();
-      for (SQLWarning one = statement.getWarnings(); one != null; one = one.getNextWarning()) {
-        isReplicated &= !String.valueOf(one.getMessage()).contains("synchronous replication");
-      }
+    if (isUnwrapped && told.hasMark()) {
+      query(CHECK);
+    } else if (!Pgjdbc.canCommit(connection())) {
+      // After a failed statement, COMMIT would roll back without an error.
+      run("SELECT 1");
+    }
+    int before = cancelledWaits();
+    boolean isReplicated;
+    try {
+      connection().commit();
+      isReplicated = cancelledWaits() == before;
     } catch (SQLException e) {
       if (lease.isOver() || connection().isClosed() || !isRefusal(e)) {
         throw unconfirmed(e);
@@ -319,6 +249,14 @@ final class PostgresBranch extends Branch {
     }
   }
 
+  private int cancelledWaits() throws SQLException {
+    int count = 0;
+    for (SQLWarning one = connection().getWarnings(); one != null; one = one.getNextWarning()) {
+      count += String.valueOf(one.getMessage()).contains("synchronous replication") ? 1 : 0;
+    }
+    return count;
+  }
+
   /** A fatal error may come after a commit, and one of the class 08 may be a pooler's. */
   private static boolean isRefusal(SQLException error) {
     return sqlState(error).matches("(?!08|57P|58|XX|99).{5}");
@@ -327,7 +265,7 @@ final class PostgresBranch extends Branch {
   @Override
   void rollBackOpen() throws SQLException {
     try {
-      if (isUnwrapped && state.partialEffect == null && !mayBePrepared) {
+      if (isUnwrapped && told.hasMark() && state.partialEffect == null && !mayBePrepared) {
         query(CHECK);
       }
     } catch (SQLException e) {

@@ -138,29 +138,46 @@ final class Work {
     return all;
   }
 
-  /** Appends the key, which may be null, to its database's list. */
-  static List<Branch> withKey(List<Branch> branches, String database, String key) {
-    if (key == null) {
-      return branches;
+  /**
+   * The operations as Execute carries them. The key, which may be null, follows its database's
+   * list. Each list asks for an early answer, if there is room for that.
+   */
+  static List<Branch> forExecute(List<Branch> branches, String database, String key) {
+    List<Branch> all = new ArrayList<>(branches);
+    if (key != null) {
+      String encoded = Base64.getUrlEncoder().withoutPadding().encodeToString(key.getBytes(UTF_8));
+      all.replaceAll(
+          one -> one.getParticipant().equals(database) ? with(one, "key:" + encoded) : one);
     }
-    String encoded = Base64.getUrlEncoder().withoutPadding().encodeToString(key.getBytes(UTF_8));
-    List<Branch> all = new ArrayList<>();
-    int size = 0;
-    for (Branch one : branches) {
-      String text = one.getOperation().toStringUtf8();
-      if (one.getParticipant().equals(database)) {
-        text += (text.contains(" tree:") ? "" : " tree:") + " key:" + encoded;
-        one = branch(database, ByteString.copyFromUtf8(text));
-      }
-      size += text.startsWith("covenant-sql/") ? text.length() : 0;
-      all.add(one);
-    }
-    if (size > MAX_LISTS_BYTES) {
+    if (sizeOfLists(all) > MAX_LISTS_BYTES) {
       throw refusal(
           "the lists of branches and the key have %d bytes; use fewer databases, for at most %d",
-          size, MAX_LISTS_BYTES);
+          sizeOfLists(all), MAX_LISTS_BYTES);
     }
-    return all;
+    List<Branch> early = new ArrayList<>(all);
+    early.replaceAll(one -> isList(one) ? with(one, "early") : one);
+    return sizeOfLists(early) <= MAX_LISTS_BYTES ? early : all;
+  }
+
+  private static boolean isList(Branch branch) {
+    return branch.getOperation().startsWith(LIST_PREFIX);
+  }
+
+  private static int sizeOfLists(List<Branch> branches) {
+    int size = 0;
+    for (Branch one : branches) {
+      size += isList(one) ? one.getOperation().size() : 0;
+    }
+    return size;
+  }
+
+  /**
+   * Older coordinators ignore whatever follows the tree, so a list without one gets an empty one.
+   */
+  private static Branch with(Branch list, String word) {
+    String text = list.getOperation().toStringUtf8();
+    text += (text.contains(" tree:") ? " " : " tree: ") + word;
+    return branch(list.getParticipant(), ByteString.copyFromUtf8(text));
   }
 
   /**

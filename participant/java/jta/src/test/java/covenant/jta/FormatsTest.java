@@ -70,6 +70,24 @@ class FormatsTest {
   }
 
   @Test
+  void aCommitAsksForAnEarlyAnswerIfItsListsHaveRoom() {
+    assertEquals(of("early_list"), forExecute(of("list"), null));
+    assertEquals(of("list_with_key") + " early", forExecute(of("list"), of("key")));
+    String full = of("list") + "0".repeat(4090 - of("list").length());
+    assertEquals(full, forExecute(full, null));
+    assertEquals("an operation", forExecute("an operation", null));
+  }
+
+  private static String forExecute(String operation, String key) {
+    var branch = Transaction.Branch.newBuilder().setParticipant("orders");
+    branch.setOperation(ByteString.copyFromUtf8(operation));
+    return Work.forExecute(List.of(branch.build()), "orders", key)
+        .get(0)
+        .getOperation()
+        .toStringUtf8();
+  }
+
+  @Test
   void theTreeIsTheSharedVectorAndEndsTheFirstList() {
     Subtree airline = new Subtree(null);
     airline.used("seats");

@@ -124,7 +124,7 @@ class LostAnswersTest extends WithItems {
       throws Exception {
     try (Tap toDatabase = driver.tap();
         Shop shop = driver.shopBehind(toDatabase)) {
-      toDatabase.loseAnswersTo(driver == Driver.PGJDBC ? "covenant.ended" : "ONE PHASE");
+      toDatabase.loseAnswersTo(driver == Driver.PGJDBC ? "COMMIT" : "ONE PHASE");
       Future<?> alone =
           inThread(() -> shop.covenant.run(null, tx -> shop.insert(driver.database, 1)));
       Servers.await("it has committed", () -> !items(driver.database).isEmpty());
