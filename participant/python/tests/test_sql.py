@@ -86,6 +86,10 @@ def test_every_format_is_the_shared_vector() -> None:
     assert (str(xa_id), xa_id.for_postgres(), xa_id.for_mysql()) == (VECTOR["xa_id"], VECTOR["postgres"], VECTOR["mysql"])
     assert _formats.label_of(WHOLE) == VECTOR["label"]
     assert WHOLE.write_list(numbers).decode() == VECTOR["list"] and WHOLE.read_list(VECTOR["list"].encode()) == numbers
+    listed, long = VECTOR["list"].encode(), {"a": VECTOR["list"].encode().ljust(4090, b"0")}
+    assert _formats.with_key(listed, VECTOR["key"]).decode() == VECTOR["list_with_key"]
+    assert _formats.with_early({"a": listed, "b": b"1"}) == {"a": VECTOR["early_list"].encode(), "b": b"1"}
+    assert _formats.with_early(long) == long
     assert WHOLE.write_context(VECTOR["child"]) == VECTOR["context"]
     assert _formats.read_context(VECTOR["context"]) == (WHOLE, VECTOR["child"])
     event = types.Event(type="OrderPlaced", subject="order-17", data=b'{"id":"??>"}')
@@ -172,7 +176,7 @@ def test_a_commit_merges_lists_and_names_what_is_not_visible_yet(server: Scripte
         call(tx, bank=b"1")
         tx.emit("Paid", {"n": 1})
     sent = pb.ExecuteRequest.FromString(server.requests["Execute"][0])
-    assert (tx.pending, sent.wait, len(sent.branches[0].operation.split())) == (("stock",), pb.WAIT_COMPLETED, 7)
+    assert (tx.pending, sent.wait, len(sent.branches[0].operation.split())) == (("stock",), pb.WAIT_COMPLETED, 8)
     assert sent.events[0] == types.Event(type="Paid", subject=tx.id, content_type="application/json", data=b'{"n":1}')
     # The vector's time is not this machine's.
     assert abs(sent.created.ToMilliseconds() - WHOLE.created) < 20_000

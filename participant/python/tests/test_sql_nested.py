@@ -45,7 +45,7 @@ def accept(call: Call, database: str, nodes: Sequence[db.TreeNode] = ()) -> None
 def committed(server: Scripted) -> tuple[list[str], list[str], db.Tree]:
     """The participants, the events and the tree of the last commit."""
     sent = pb.ExecuteRequest.FromString(server.requests["Execute"][-1])
-    text = b"".join(branch.operation.partition(b" tree:")[2] for branch in sent.branches)
+    text = b"".join(branch.operation.partition(b" tree:")[2].removesuffix(b" early") for branch in sent.branches)
     tree = db.Tree.FromString(base64.urlsafe_b64decode(text + b"=="))
     return sorted(branch.participant for branch in sent.branches), [event.type for event in sent.events], tree
 

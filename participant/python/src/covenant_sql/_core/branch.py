@@ -1,23 +1,17 @@
-"""Holds what the branches of all databases share: who may use the connection, and how it is given back.
-
-The library's own statements run as *steps* in a worker thread or a task of their own. So the branches of a transaction
-prepare at the same time, and a KeyboardInterrupt or a cancellation only ever interrupts the wait for a step.
-"""
+"""Holds what the branches of all databases share: who may use the connection, and how it is given back."""
 
 from __future__ import annotations
 
-import asyncio
 import math
 import socket
 import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block, in_thread
+from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block
 
 from .._drivers import Driver, PostgresDriver, Status
 from ..errors import Aborted, Error, Misuse, SetupError, Unknown, marked
@@ -30,15 +24,8 @@ from .statements import controls_transaction
 
 GRACE_S = 2.0
 """How long a statement may go on after an interrupt or after its time, before its connection is cut."""
-CLEAN_UP_S = 5.0
-"""How long a rollback may take. The agent's sweep rolls back what is left."""
-MAX_WAIT_S = 3600.0
-"""A wait without a deadline is made of waits of this length."""
 POLL_S = 0.005
 """The pause between two looks at a connection that another thread or task uses."""
-
-Step = Callable[["Branch"], Coroutine[Any, Any, Any]]
-_tasks: set[asyncio.Task[Any]] = set()
 
 
 def key_in_use() -> Unknown:
@@ -157,6 +144,12 @@ class Branch(ABC):
     def expect(self, query: object) -> None:  # noqa: B027
         """Learns the application's next statement. None stands for statements that the library cannot read."""
 
+    def expose(self) -> None:  # noqa: B027
+        """Comes before the application gets an object of the driver through which it could end the transaction unseen."""
+
+    def saw_savepoint(self) -> None:  # noqa: B027
+        """Learns of a savepoint that the driver sets by itself."""
+
     def saw_rollback(self) -> None:  # noqa: B027
         """Learns of a rollback to a savepoint, which may undo the announcement."""
 
@@ -224,11 +217,12 @@ class Branch(ABC):
 
     def saw_error(self, error: BaseException) -> None:
         """Learns from the application's call. A deadlock's victim fails before it can go on from a savepoint."""
-        self._report(error)
+        self.report(error)
         if not self.is_async and self.is_driver_error(error):
             block(self.state.find_deadlock(BLOCKING))
 
-    def _report(self, error: BaseException) -> None:
+    def report(self, error: BaseException) -> None:
+        """Tells the coordinator of a failure that only the application can see."""
         # The server ends a session at the deadline.
         if self.lease and (code := code_of(error, self.driver, self.is_cut or self.state.left_s() <= 0)):
             self._failures.report(self.name, code)
@@ -416,23 +410,8 @@ class Branch(ABC):
             self.raw, self.driver, self.is_cut, self.lease = lease.raw, lease.driver, False, lease
             await self.give_back(undo=True)
 
-    def start(self, step: Step) -> Future[Any] | asyncio.Task[Any]:
-        """Starts a step, which waits until nothing else uses the connection."""
-        if self.driver.stays_in_thread:
-            done: Future[Any] = Future()
-            try:
-                done.set_result(block(self._alone(BLOCKING, step)))
-            except Exception as error:
-                done.set_exception(error)
-            return done
-        if not self.is_async:
-            return in_thread(lambda: block(self._alone(BLOCKING, step)))
-        task = asyncio.create_task(self._alone(ASYNCIO, step))
-        _tasks.add(task)
-        task.add_done_callback(_forget)
-        return task
-
-    async def _alone(self, io: Waiter, step: Step) -> Any:
+    async def take_step(self, io: Waiter, step: Callable[[Branch], Awaitable[Any]]) -> Any:
+        """Runs a step of the library, once nothing else uses the connection."""
         began, user = time.monotonic(), object()
         # A user that outlasts the cut by that long no longer runs: an interrupt has kept it from leaving.
         while not (step is Branch.catch_up_reserved or self._take(user)) and time.monotonic() - began < 2 * GRACE_S:
@@ -442,7 +421,7 @@ class Branch(ABC):
         try:
             return await step(self)
         except Exception as error:
-            self._report(error)
+            self.report(error)
             raise
         finally:
             self._users.pop(user, None)
@@ -452,33 +431,3 @@ class Branch(ABC):
             if not (self._users or self.is_reserved):
                 self._users[user] = None
             return user in self._users
-
-
-def _forget(task: asyncio.Task[Any]) -> None:
-    _tasks.discard(task)
-    if not task.cancelled():
-        task.exception()
-
-
-async def run_steps(io: Waiter, branches: Sequence[Branch], step: Step, seconds: float) -> list[Any]:
-    """Runs a step on all branches at once, and returns each one's result or error.
-
-    If the time is up, or the wait is interrupted, the steps get `GRACE_S` more. Then their connections are cut.
-    """
-    jobs = [branch.start(step) for branch in branches]
-    interrupt: BaseException | None = None
-    for is_grace, limit in ((False, seconds), (True, GRACE_S), (True, GRACE_S)):
-        until = time.monotonic() + limit
-        while not all(job.done() for job in jobs) and time.monotonic() < until and (is_grace or not interrupt):
-            try:
-                await io.wait(jobs, min(MAX_WAIT_S, until - time.monotonic()))
-            except (KeyboardInterrupt, SystemExit, asyncio.CancelledError) as error:
-                # Some frameworks cancel again at every await.
-                interrupt = error
-        for branch, job in zip(branches, jobs, strict=True):
-            if is_grace and not job.done():
-                branch.cut()
-    if interrupt:
-        raise interrupt
-    late = TimeoutError("the database did not answer in time")
-    return [(job.exception() or job.result()) if job.done() else late for job in jobs]

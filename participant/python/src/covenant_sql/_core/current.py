@@ -44,6 +44,8 @@ class Entry:
     @staticmethod
     def innermost() -> Entry | None:
         """The variable's value. A block that has ended stays only in the copies of its context, to refuse late work."""
+        if not ((entry := ENTRY.get()) and entry.was_left):
+            return entry
         # A token works only in the context that made it. A generator's block may have ended in another one.
         with suppress(ValueError, RuntimeError):
             while (entry := ENTRY.get()) and entry.was_left and (token := entry._token):

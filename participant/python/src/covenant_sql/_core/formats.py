@@ -108,8 +108,17 @@ def write_tree(tree: Tree) -> bytes:
 
 def with_key(listed: bytes, key: str) -> bytes:
     """The list of the key's database, which may have a tree, with the key at its end."""
-    mark = b"" if b" tree:" in listed else b" tree:"
-    return listed + mark + b" key:" + base64.urlsafe_b64encode(key.encode()).rstrip(b"=")
+    return _after_tree(listed, b"key:" + base64.urlsafe_b64encode(key.encode()).rstrip(b"="))
+
+
+def with_early(operations: dict[str, bytes]) -> dict[str, bytes]:
+    """The operations of a commit, whose lists ask for an early answer if they have room for that."""
+    lists = {name: _after_tree(one, b"early") for name, one in operations.items() if one.startswith(LIST_PREFIX)}
+    return operations | lists if sum(map(len, lists.values())) <= MAX_LISTS_BYTES else operations
+
+
+def _after_tree(listed: bytes, word: bytes) -> bytes:
+    return listed + (b" " if b" tree:" in listed else b" tree: ") + word
 
 
 def new_number(*, is_root: bool) -> str:

@@ -52,9 +52,17 @@ class Guarded:
             # A failed transaction still shows its values, for whoever handles the error.
             if self._branch.state.has_ended and not name.startswith("_"):
                 self._branch.state.check()
+            if name == "pgconn" and not self._branch.state.failure:
+                self._expose()
             return self._wrap(getattr(self._target, name))
         call = self._call_in_thread if self._in_threads and name in _BLOCKING_METHODS else self._call
         return lambda *arguments, **named: call(name, *arguments, **named)
+
+    def _expose(self) -> None:
+        self._branch.expose()
+        if not (self._branch.is_async or self._in_threads):
+            with self._branch.used(self._scope):
+                block(self._branch.make_ready())
 
     def __setattr__(self, name: str, value: object) -> None:
         self._branch.state.check()
@@ -143,7 +151,7 @@ class Guarded:
             if is_a(self._target, "asyncpg.transaction.Transaction"):
                 self._branch.after()
         elif name == "transaction":
-            self._branch.is_touched = True
+            self._branch.saw_savepoint()
         if name in ("__exit__", "__aexit__", "rollback") and not hasattr(self._target, "execute"):
             self._branch.saw_rollback()
         is_data = name.startswith(("fetch", "__next", "__anext")) or (

@@ -19,14 +19,15 @@ import covenant_client as client
 from covenant_client.waiting import BLOCKING, Waiter, block
 
 from ..errors import Aborted, AlreadyDone, Deadlock, Error, Heuristic, Misuse, SetupError, Unknown, causes_of, marked
-from .branch import CLEAN_UP_S, Branch, run_steps
-from .formats import MAX_DURATION_MS, MAX_RECEIPT_CHARACTERS, read_context, read_receipt, write_receipt
+from .branch import Branch
+from .formats import MAX_DURATION_MS, MAX_RECEIPT_CHARACTERS, read_context, read_receipt, with_early, write_receipt
 from .opening import Opening
 from .outcome import half_done, judge
 from .recording import ACTIVE
 from .scope import Scope
 from .setup import Setup
 from .state import COMMITTED, PREPARED, ROLLED_BACK, UNKNOWN, log
+from .steps import clean_up, run_steps
 from .work import Work
 
 MAX_FLUSHES = 100
@@ -324,8 +325,8 @@ class Core(Opening):
             await self._commit_alone(io, branches[0])
         self.state.outcome = PREPARED if self.state.is_called else COMMITTED
         # Their locks had to last until now. The outcome does not depend on them.
-        readers = [branch for branch in branches if branch.is_reader and branch.lease]
-        await run_steps(io, readers, lambda branch: branch.commit_alone(), CLEAN_UP_S)
+        if readers := [branch for branch in branches if branch.is_reader and branch.lease]:
+            await clean_up(io, readers, lambda branch: branch.commit_alone())
 
     async def _commit_together(self, io: Waiter, branches: list[Branch]) -> None:
         work, whole = self._work, self._name_whole(None)
@@ -339,7 +340,7 @@ class Core(Opening):
                 own.add_branches(branch.name, [branch.number])
         # A connection that a framework has lent cannot be borrowed again, and a rollback may still need it.
         done = [one for one in branches if self._child or (one.source and not one.is_reader)]
-        await run_steps(io, done, Branch.give_back, CLEAN_UP_S)
+        await clean_up(io, done, Branch.give_back)
         if not (own.numbers or own.operations or self._child):
             return
         try:
@@ -349,7 +350,12 @@ class Core(Opening):
                 self._write_receipt(operations)
                 return
             transaction = client.Transaction(
-                whole.id, operations, work.events, created=whole.created, wait_until_completed=True, trace=self._trace
+                whole.id,
+                with_early(operations),
+                work.events,
+                created=whole.created,
+                wait_until_completed=True,
+                trace=self._trace,
             )
             transaction.to_request()
         except ValueError as error:
@@ -426,17 +432,19 @@ class Core(Opening):
 
         It returns the databases and participants where the effects may not be visible yet, or raises `Heuristic`.
         """
+        pending = self._sent
         if self._sent:
             try:
                 with suppress(client.CallError, Unknown):
                     outcome = await self.setup.calls.get(io, self.state.id, None, CONFIRM_TIMEOUT_S)
-                    return judge(outcome, self.state, self._named_log)
+                    pending = judge(outcome, self.state, self._named_log)
             except Aborted as error:
                 why = "the transaction was aborted, but the branch with its key has committed"
                 raise self.state.own(
                     Heuristic("HEURISTIC", f"{why}; `covenant tx show {self.state.id}` shows it")
                 ) from error
-        return tuple(name for name in self._sent if name != self.setup.keys_in)
+        # The key has been read there, although the agent may not have read the proof yet.
+        return tuple(name for name in pending if name != self.setup.keys_in)
 
     async def remaining_doubt(self, io: Waiter) -> Unknown | None:
         """The outcome was unknown, and then a later run claimed the key and failed.
@@ -465,7 +473,7 @@ class Core(Opening):
             # The interrupt may have hit the driver anywhere, so the connection's state is not known.
             if was_interrupted:
                 branch.cut()
-        results = await run_steps(io, branches, Branch.abort if undo else Branch.give_back, CLEAN_UP_S)
+        results = await clean_up(io, branches, Branch.abort if undo else Branch.give_back)
         for branch, error in zip(branches, results, strict=True):
             if error or (undo and branch.may_be_prepared):
                 why = error or "the connection failed"

@@ -13,7 +13,7 @@ from covenant_client.waiting import Waiter
 
 from .._drivers import MysqlDriver, PostgresDriver
 from ..errors import Aborted, Error, Misuse, SetupError, Unknown
-from .branch import CLEAN_UP_S, POLL_S, Branch, Step, key_in_use, run_steps
+from .branch import POLL_S, Branch, key_in_use
 from .directory import Entry
 from .failures import code_of_connecting
 from .formats import MAX_DURATION_MS, NO_LOG, Global
@@ -26,6 +26,7 @@ from .scope import Scope
 from .setup import Setup
 from .sources import Lease
 from .state import Member, State, worker
+from .steps import Step, clean_up, run_steps
 from .urls import may_show_password
 
 TIMEOUT_S = 30.0
@@ -234,7 +235,7 @@ class Opening:
                 self.branches[key] = branch
         if is_late:
             # Another thread or task has ended the transaction meanwhile.
-            await run_steps(io, [branch], Branch.give_back, CLEAN_UP_S)
+            await clean_up(io, [branch], Branch.give_back)
             state.check()
         if isinstance(branch, PlainBranch) and state.is_coordinated:
             raise branch.cannot_prepare()

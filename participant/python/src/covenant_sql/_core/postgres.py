@@ -6,9 +6,10 @@ import math
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import cache
 from typing import Any
 
-from .._drivers import PostgresDriver, Status, as_text
+from .._drivers import Commit, PostgresDriver, Status, as_text, filled
 from ..errors import Aborted, Conflict, Error, Misuse, SetupError, Unknown
 from .branch import Branch, key_in_use
 from .formats import label_of
@@ -20,18 +21,31 @@ _MAX_SETTING_MS = 2**31 - 1
 _UNITS_MS = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 _ENDED = "covenant_transaction_has_ended"
 """A setting that does not exist. Reading it fails, and so keeps the COMMIT behind it from running."""
-_MARK = "SET LOCAL covenant.branch = 'open'"
 _IS_OURS = "current_setting('covenant.branch', true) IS NOT DISTINCT FROM 'open'"
 _QUERIES = ("SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "WITH")
 """These take the snapshot, so that a SELECT of the library before them changes nothing."""
 _AT_SAVEPOINTS = ("SAVEPOINT", "RELEASE", "ROLLBACK")
+_ABOUT_SETTINGS = re.compile("ROLLBACK|SAVEPOINT|RESET", re.IGNORECASE)
 _ROLLBACK = re.compile(r"\bROLLBACK\b", re.IGNORECASE)
+_SAVEPOINT = re.compile(r"\bSAVEPOINT\b", re.IGNORECASE)
 _RESET_ALL = re.compile(r"\bRESET\s+ALL\b", re.IGNORECASE)
-_HOLDS = (
-    "SELECT coalesce(bool_or(l.mode = 'RowExclusiveLock' AND f.ftrelid IS NOT NULL), false), "
-    "coalesce(bool_or(l.locktype = 'advisory' OR (l.locktype = 'relation' AND l.mode <> 'AccessShareLock')), false), "
-    "pg_is_in_recovery() "
-    "FROM pg_locks l LEFT JOIN pg_foreign_table f ON f.ftrelid = l.relation WHERE l.pid = pg_backend_pid()"
+_NAME = f"CASE WHEN {_IS_OURS} THEN set_config('covenant.branch', %s, true) ELSE %s END"
+"""Gives a branch with the mark its name, which `prove` then checks."""
+_PROVE_IF_WRITTEN = (
+    f"SELECT covenant_agent.prove({_NAME}, %s, 'if written'), "
+    "bool_or(l.mode = 'RowExclusiveLock' AND f.ftrelid IS NOT NULL), "
+    "bool_or(l.locktype = 'advisory' OR (l.locktype = 'relation' AND l.mode <> 'AccessShareLock')), pg_is_in_recovery() "
+    "FROM pg_locks l LEFT JOIN pg_foreign_table f ON f.ftrelid = l.relation "
+    "WHERE l.pid = pg_backend_pid() AND pg_current_xact_id_if_assigned() IS NULL"
+)
+_CLAIM = (
+    "SELECT earlier, set_config('lock_timeout', current_setting('covenant.lock_timeout'), true) "
+    "FROM covenant_agent.claim(convert_from(decode(%s, 'hex'), 'UTF8'), %s, "
+    "coalesce(nullif(%s, ''), (SELECT identity FROM covenant_agent.identity))) earlier"
+)
+_BEFORE_CLAIM = (
+    "SELECT CASE WHEN set_config('covenant.lock_timeout', current_setting('lock_timeout'), true)::interval "
+    "NOT BETWEEN '1ms' AND %s::interval THEN set_config('lock_timeout', %s, true) END"
 )
 
 
@@ -45,21 +59,18 @@ def _setting(seconds: float) -> int | None:
     return max(1, math.ceil(seconds * 1000)) if seconds * 1000 <= _MAX_SETTING_MS else None
 
 
-def _is_looser(own: str, ms: int) -> str:
-    return f"{own}::interval NOT BETWEEN '1ms' AND '{ms}ms'"
-
-
-def _selecting(timeouts: Mapping[str, int], label: str | None) -> list[str]:
-    """The statements that set the label, and each timeout unless the session's own is shorter."""
-    values = [f"set_config('application_name', '{label}', true)"] if label else []
-    for name, ms in timeouts.items():
-        own = f"current_setting('{name}')"
-        values.append(f"CASE WHEN {_is_looser(own, ms)} THEN set_config('{name}', '{ms}', true) END")
-    return [f"SELECT {', '.join(values)}"] if values else []
+@cache
+def _selecting(texts: tuple[str, ...], timeouts: tuple[str, ...]) -> str:
+    """Sets each text, and each timeout unless the session's own is shorter. It takes the value of a timeout twice."""
+    columns = [f"set_config('{name}', %s, true)" for name in texts]
+    for name in timeouts:
+        is_looser = f"current_setting('{name}')::interval NOT BETWEEN '1ms' AND %s::interval"
+        columns.append(f"CASE WHEN {is_looser} THEN set_config('{name}', %s, true) END")
+    return f"SELECT concat({', '.join(columns)})"
 
 
 class PostgresBranch(Branch):
-    """A transaction with a mark in the setting covenant.branch, which shows that nobody else has ended it."""
+    """A transaction. Its announcement sets a mark in covenant.branch, which shows that nobody else has ended it since."""
 
     driver: PostgresDriver
     _last_error: BaseException | None = None
@@ -67,7 +78,9 @@ class PostgresBranch(Branch):
     """The application_name that shows that a rollback to an older savepoint has undone the announcement."""
     _has_late_timeouts = False
     """Such a rollback may undo its timeouts, and it has no label that would show that."""
-    _has_lost_mark = False
+    _has_mark = _has_savepoint = _is_exposed = False
+    _is_mark_late = False
+    """Such a rollback may undo the mark. Any other is never set again, because that would hide the transaction's end."""
     _may_select = False
     """It has taken its snapshot, or is about to. Until then the application may choose its isolation level."""
     is_blank = True
@@ -94,7 +107,7 @@ class PostgresBranch(Branch):
     async def open(self) -> None:
         self._check_outside()
         self.is_open = True
-        await self.driver.begin(_MARK)
+        await self.driver.begin()
         self.hook_commit_and_rollback()
 
     def expect(self, query: object) -> None:
@@ -104,36 +117,53 @@ class PostgresBranch(Branch):
             self._may_select = word in _QUERIES
             self.is_blank &= word in _AT_SAVEPOINTS and ";" not in text
 
+    def expose(self) -> None:
+        self.expect(None)
+        self._is_exposed = self.is_touched = True
+
+    def saw_savepoint(self) -> None:
+        self._has_savepoint = self.is_touched = True
+
     def saw_rollback(self) -> None:
+        self._has_mark &= not self._is_mark_late
         if self._has_late_timeouts:
             self._announced = False, False
 
+    def _is_undone(self) -> bool:
+        return self._name_before is not None and self.driver.parameter("application_name") == self._name_before
+
     def needs_announcement(self) -> bool:
-        is_undone = self._name_before is not None and self.driver.parameter("application_name") == self._name_before
-        is_due = is_undone or self._has_lost_mark or super().needs_announcement()
+        lacks_mark = not self._has_mark and (self._is_exposed or any(self._announced))
+        is_due = lacks_mark or super().needs_announcement() or self._is_undone()
         return is_due and not self.is_blank and self.driver.status() is Status.IN_TRANSACTION
 
     async def announce(self) -> None:
         state, before = self.state, self.driver.parameter("application_name")
-        label = label_of(state.whole) if state.whole and state.is_coordinated else None
+        texts = {}
+        if not self._has_mark or (self._is_mark_late and self._is_undone()):
+            texts["covenant.branch"], self._is_mark_late = "open", self._has_savepoint
+        if state.whole and state.is_coordinated:
+            texts["application_name"] = label_of(state.whole)
         limits_s = dict.fromkeys(("statement_timeout", "idle_in_transaction_session_timeout"), state.left_s())
         limits_s["lock_timeout"] = state.lock_timeout
         timeouts = {name: ms for name, seconds in limits_s.items() if (ms := _setting(seconds))}
         with self._own():
-            statements = _selecting(timeouts, label) if self._may_select else await self._setting_locally(timeouts, label)
-            if statements := [_MARK] * self._has_lost_mark + statements:
-                # With a semicolon, no driver fetches the rows.
-                await self.driver.run("; ".join(statements) + ";")
+            if not self._may_select:
+                await self._set_locally(texts, timeouts)
+            elif texts or timeouts:
+                values = [*texts.values(), *(f"{ms}ms" for ms in timeouts.values() for _ in range(2))]
+                await self.driver.call(_selecting(tuple(texts), tuple(timeouts)), values)
         if self.is_touched and self.driver.parameter("application_name") != before:
             self._name_before = before
-        self._has_lost_mark, self._has_late_timeouts = False, self.is_touched and not label
+        self._has_mark, self._has_late_timeouts = True, self.is_touched and "application_name" not in texts
 
-    async def _setting_locally(self, timeouts: Mapping[str, int], label: str | None) -> list[str]:
-        """As `_selecting`, but it takes no snapshot. Before PostgreSQL 16, pg_stat_statements keeps each such text."""
+    async def _set_locally(self, texts: Mapping[str, str], timeouts: Mapping[str, int]) -> None:
+        """As `_selecting`, but it takes no snapshot. Before PostgreSQL 18, pg_stat_statements keeps each such text."""
         shown = map(_milliseconds, await self.driver.show(list(timeouts)) if timeouts else ())
         pairs = zip(timeouts.items(), shown, strict=True)
         statements = [f"SET LOCAL {name} = {ms}" for (name, ms), own in pairs if not 0 < own <= ms]
-        return statements + ([f"SET LOCAL application_name = '{label}'"] if label else [])
+        if statements := statements + [f"SET LOCAL {name} = '{text}'" for name, text in texts.items()]:
+            await self.driver.run("; ".join(statements))
 
     async def _before_own_query(self) -> None:
         self.expect("SELECT")
@@ -141,17 +171,12 @@ class PostgresBranch(Branch):
 
     async def claim(self, key: str, lock_timeout: float) -> str | None:
         self.has_written = True
-        text = f"convert_from(decode('{key.encode().hex()}', 'hex'), 'UTF8')"
-        identity = f"'{self.identity}'" if self.identity else "(SELECT identity FROM covenant_agent.identity)"
-        ms = _setting(lock_timeout) or _MAX_SETTING_MS
-        lower = f"SELECT own, set_config('lock_timeout', '{ms}', true) FROM current_setting('lock_timeout') own"
+        wait = f"{_setting(lock_timeout) or _MAX_SETTING_MS}ms"
         await self._before_own_query()
         try:
             with self._own():
-                former = (await self.driver.run(f"{lower} WHERE {_is_looser('own', ms)}")).rows
-                rows = (await self.driver.run(f"SELECT covenant_agent.claim({text}, '{self.state.id}', {identity})")).rows
-                if former:
-                    await self.driver.run(f"SELECT set_config('lock_timeout', '{as_text(former[0][0])}', true);")
+                await self.driver.call(_BEFORE_CLAIM, [wait, wait])
+                rows = await self.driver.ask(_CLAIM, [key.encode().hex(), self.state.id, self.identity])
         except Error as error:
             if self._state_of(error) in (*_CONFLICTS, _CANCELLED):
                 raise key_in_use() from error.__cause__
@@ -159,7 +184,7 @@ class PostgresBranch(Branch):
         return None if rows[0][0] is None else as_text(rows[0][0])
 
     async def begin_children(self, depths: Sequence[int]) -> None:
-        self.is_touched = True
+        self.saw_savepoint()
         await self._run_at_savepoint("; ".join(f"SAVEPOINT covenant_{depth}" for depth in depths))
 
     async def end_child(self, depth: int, keep: bool) -> None:
@@ -183,27 +208,19 @@ class PostgresBranch(Branch):
             self.is_cut = True
             raise Misuse("STILL_RUNNING", f"a statement in {self.name} is still running; finish it inside the block")
 
-    async def _before_end(self) -> None:
+    async def prepare(self, always: bool) -> None:
         self._check_idle()
         self.check_connection()
-        if self._has_lost_mark or self.is_blank:
-            await self._before_own_query()
-
-    async def prepare(self, always: bool) -> None:
-        await self._before_end()
-        xa_id, gid = self.xa_id, f"'{self.xa_id.for_postgres()}'"
-        name = f"SELECT set_config('covenant.branch', '{xa_id}', true) WHERE {_IS_OURS}"
-        prove = f"covenant_agent.prove('{xa_id}', '{self.identity}', '%s')"
-        statements = [name, f"SELECT {prove % 'always'}", f"PREPARE TRANSACTION {gid}"]
+        await self._before_own_query()
+        xa_id = self.xa_id
+        gid, values = f"'{xa_id.for_postgres()}'", [str(xa_id), str(xa_id), self.identity]
+        statements = [filled(f"SELECT covenant_agent.prove({_NAME}, %s, 'always')", values), f"PREPARE TRANSACTION {gid}"]
         with self._own():
             if not (always or self.has_written):
-                # Counting the rows runs the subquery to its end, so the branch is named before it is proved.
-                question = (
-                    f"SELECT {prove % 'if written'} FROM (SELECT count(set_config) FROM ({name}) n) c WHERE count >= 0"
-                )
-                if (await self.driver.run(question)).rows[0][0]:
-                    del statements[:2]
-                elif await self._end_reader(gid):
+                has_proof, *holdings = (await self.driver.ask(_PROVE_IF_WRITTEN, values))[0]
+                if has_proof:
+                    del statements[0]
+                elif await self._end_reader(gid, *holdings):
                     return
             self.may_be_prepared = True
             await self.driver.end("; ".join(statements))
@@ -211,9 +228,8 @@ class PostgresBranch(Branch):
             # psycopg2 would otherwise idle in an empty transaction until the outcome is known.
             await self.driver.restore()
 
-    async def _end_reader(self, gid: str) -> bool:
+    async def _end_reader(self, gid: str, wrote_elsewhere: bool, holds_locks: bool, is_standby: bool) -> bool:
         """Deals with a branch that changed no row. It returns False if that must be prepared like any other."""
-        wrote_elsewhere, holds_locks, is_standby = (await self.driver.run(_HOLDS)).rows[0]
         if wrote_elsewhere or (self.state.is_called and holds_locks):
             return False
         if self.state.is_called and not is_standby:
@@ -230,11 +246,14 @@ class PostgresBranch(Branch):
         await self._run_at_savepoint("SET CONSTRAINTS ALL IMMEDIATE")
 
     async def commit_alone(self) -> None:
-        await self._before_end()
-        check = "" if self.is_reader else f"SELECT current_setting('{_ENDED}') WHERE NOT {_IS_OURS}; "
+        self._check_idle()
+        self.check_connection()
+        if self.driver.status() is Status.FAILED:
+            raise self.swallowed(self._last_error)
+        check = f"SELECT current_setting('{_ENDED}') WHERE NOT {_IS_OURS}" if self._has_mark and not self.is_reader else ""
         try:
             with self._own():
-                is_replicated = await self.driver.commit(f"{check}COMMIT")
+                result = await self.driver.commit(check)
         except Error as error:
             said = self.driver.report(error.__cause__ or error)
             # A fatal error may come after a commit, and an error of the class 08 may be a pooler's.
@@ -243,7 +262,9 @@ class PostgresBranch(Branch):
                 raise Unknown("CONNECTION_LOST", why) from error.__cause__
             raise
         self.is_open = False
-        if not is_replicated:
+        if result is Commit.ROLLED_BACK:
+            raise self.swallowed(self._last_error)
+        if result is Commit.NOT_REPLICATED:
             why = f"{self.name} has committed, but its wait for a synchronous standby was cancelled"
             raise Unknown("NOT_REPLICATED", why)
 
@@ -276,9 +297,11 @@ class PostgresBranch(Branch):
     async def before(self, query: object) -> None:
         await super().before(query)
         self.is_touched = True
-        self._has_lost_mark |= bool(_RESET_ALL.search(text := self.driver.text_of(query)))
-        if self._has_late_timeouts and _ROLLBACK.search(text):
-            self.saw_rollback()
+        if _ABOUT_SETTINGS.search(text := self.driver.text_of(query)):
+            self._has_savepoint |= bool(_SAVEPOINT.search(text))
+            self._has_mark &= not _RESET_ALL.search(text)
+            if _ROLLBACK.search(text):
+                self.saw_rollback()
 
     def after(self, cursor: object = None) -> None:
         self.has_written |= (getattr(cursor, "statusmessage", None) or "").startswith(("INSERT", "UPDATE", "DELETE"))

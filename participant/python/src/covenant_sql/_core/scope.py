@@ -48,6 +48,8 @@ class Scope:
         It is never simply the innermost open child, because the parent may go on in another thread or task.
         """
         own = self._heir()
+        if not ENTERED.get():
+            return own
         return next((entered._heir() for entered in reversed(ENTERED.get()) if own in entered.path()), own)
 
     def _heir(self) -> Scope:

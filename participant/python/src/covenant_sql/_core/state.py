@@ -27,10 +27,8 @@ E = TypeVar("E", bound=Error)
 
 def worker() -> object:
     """Identifies the calling task, or else its thread."""
-    try:
-        return id(asyncio.current_task()), threading.get_ident()
-    except RuntimeError:
-        return threading.get_ident()
+    loop = asyncio._get_running_loop()
+    return (id(asyncio.current_task(loop)), threading.get_ident()) if loop else threading.get_ident()
 
 
 class Member:

@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from enum import Enum
 from importlib import import_module
 from typing import Any, NamedTuple, Protocol
+from weakref import WeakKeyDictionary
 
 from .._versions import check, needed
 
@@ -26,6 +27,7 @@ ADAPTERS = {
     "aiosqlite.Connection": "sqlite.Aiosqlite",
 }
 """The adapter for each class of connection. Neither is imported before such a connection is used."""
+_adapters: WeakKeyDictionary[type, Callable[[Any], Driver]] = WeakKeyDictionary()
 _IN_TRANSACTION = 1
 STANDBY_WAIT = "SyncRepWaitForLSN"
 """The function of PostgreSQL that warns when its wait for a synchronous standby is cancelled."""
@@ -47,7 +49,7 @@ def unwrapped(value: Any) -> Any:
 
 async def settled(value: Any) -> Any:
     """The result of a driver's call, whether that driver is blocking or not."""
-    return await value if inspect.isawaitable(value) else value
+    return await value if value is not None and inspect.isawaitable(value) else value
 
 
 def as_text(value: Any) -> str:
@@ -58,13 +60,16 @@ def as_text(value: Any) -> str:
 def driver_of(raw: object) -> Driver | None:
     """A new adapter for a connection, or None if its driver is not known."""
     raw = unwrapped(raw)
-    for kind, adapter in ADAPTERS.items():
-        if is_a(raw, kind):
-            check(kind)
-            module, _, name = adapter.partition(".")
-            driver: Driver = getattr(import_module(f".{module}", __package__), name)(raw)
-            return driver
-    return None
+    if not (adapter := _adapters.get(type(raw))):
+        if not (kind := next((kind for kind in ADAPTERS if is_a(raw, kind)), None)):
+            return None
+        check(kind)
+        module, _, name = ADAPTERS[kind].partition(".")
+        adapter = getattr(import_module(f".{module}", __package__), name)
+        # A proxy's class may stand for the connections of several drivers.
+        if raw.__class__ is type(raw):
+            _adapters[type(raw)] = adapter
+    return adapter(raw)
 
 
 class Answer(NamedTuple):
@@ -142,6 +147,17 @@ class Status(Enum):
     IDLE, BUSY, IN_TRANSACTION, FAILED, CLOSED = range(5)
 
 
+class Commit(Enum):
+    """What PostgreSQL has done when it has answered COMMIT without an error."""
+
+    DONE, NOT_REPLICATED, ROLLED_BACK = range(3)
+
+
+def filled(sql: str, values: Sequence[str]) -> str:
+    """A statement with its values in the place of `%s`. None of them may have a quote or a backslash."""
+    return sql % tuple(f"'{value}'" for value in values)
+
+
 class Report(NamedTuple):
     """What PostgreSQL said about an error. Without a `state`, the error came from the driver."""
 
@@ -159,8 +175,8 @@ class PostgresDriver(Driver):
         """The session's state. A pipeline and an unfinished stream or COPY make it `BUSY`."""
 
     @abstractmethod
-    async def commit(self, sql: str) -> bool:
-        """As `end`. It returns False if the server warns that its wait for a synchronous standby was cancelled."""
+    async def commit(self, check: str) -> Commit:
+        """Commits, unless the statement `check` fails. That may be empty."""
 
     @abstractmethod
     def parameter(self, name: str) -> str:
@@ -171,8 +187,8 @@ class PostgresDriver(Driver):
         """What is known about any error."""
 
     @abstractmethod
-    async def begin(self, then: str) -> None:
-        """Begins a transaction with the connection's own isolation level and access mode, and runs `then` in it."""
+    async def begin(self) -> None:
+        """Begins a transaction with the connection's own isolation level and access mode."""
 
     @abstractmethod
     async def run_outside(self, sql: str) -> None:
@@ -184,6 +200,15 @@ class PostgresDriver(Driver):
 
     def saw(self, error: BaseException | None) -> None:
         """Learns how a statement of the application has ended, if the driver does not tell the session's state."""
+
+    async def ask(self, sql: str, values: Sequence[str]) -> Sequence[Sequence[Any]]:
+        """The rows of a query with values, as for `filled`. It is prepared if the application's statements are."""
+        return (await self.run(filled(sql, values))).rows
+
+    async def call(self, sql: str, values: Sequence[str]) -> None:
+        """As `ask`, without the rows."""
+        # With a semicolon, no driver fetches them.
+        await self.run(f"{filled(sql, values)};")
 
     async def end(self, sql: str) -> None:
         """Runs statements of which the last one ends the transaction."""

@@ -8,7 +8,7 @@ from typing import Any
 
 import asyncpg
 
-from . import STANDBY_WAIT, Answer, PostgresDriver, Report, Status
+from . import STANDBY_WAIT, Answer, Commit, PostgresDriver, Report, Status
 
 _WITH_ROWS = ("SELECT", "SHOW")
 
@@ -39,7 +39,7 @@ class Asyncpg(PostgresDriver):
     def saw(self, error: BaseException | None) -> None:
         self._has_failed = isinstance(error, asyncpg.PostgresError) or (self._has_failed and error is not None)
 
-    async def begin(self, then: str) -> None:
+    async def begin(self) -> None:
         modes = []
         if adapter := self.adapter:
             self._level, adapter.isolation_level = adapter.isolation_level, "autocommit"
@@ -48,7 +48,7 @@ class Asyncpg(PostgresDriver):
             modes += ["READ ONLY"] * bool(adapter.readonly) + ["DEFERRABLE"] * bool(adapter.deferrable)
         # It makes the application's `async with connection.transaction()` a savepoint.
         self._has_begun, self.raw._top_xact = True, SimpleNamespace(_isolation=None, _managed=True)
-        await self.run(f"BEGIN {' '.join(modes)}; {then}")
+        await self.run(" ".join(["BEGIN", *modes]))
 
     def hook(self, name: str, function: Callable[..., Any]) -> None:
         """asyncpg has no `commit()` and `rollback()`. The adapter's call those of its transaction, if it has one."""
@@ -65,7 +65,7 @@ class Asyncpg(PostgresDriver):
             # SQLAlchemy 2.0 asks this instead.
             self.adapter._started = transaction is not None
 
-    async def commit(self, sql: str) -> bool:
+    async def commit(self, check: str) -> Commit:
         functions: list[str | None] = []
 
         def note(_: object, notice: Any) -> None:
@@ -74,10 +74,13 @@ class Asyncpg(PostgresDriver):
         # asyncpg schedules its listeners before it wakes the task that waits for the answer.
         self.raw.add_log_listener(note)
         try:
-            await self.end(sql)
+            done = await self.raw.execute(f"{check}; COMMIT" if check else "COMMIT")
         finally:
             self.raw.remove_log_listener(note)
-        return STANDBY_WAIT not in functions
+        # A statement whose task was cancelled has failed the transaction without an error.
+        if done == "ROLLBACK":
+            return Commit.ROLLED_BACK
+        return Commit.NOT_REPLICATED if STANDBY_WAIT in functions else Commit.DONE
 
     async def run_outside(self, sql: str) -> None:
         await self.run(sql)

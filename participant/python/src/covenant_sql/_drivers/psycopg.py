@@ -9,7 +9,9 @@ import psycopg
 from psycopg.rows import tuple_row
 from psycopg.sql import Composable
 
-from . import STANDBY_WAIT, Answer, PostgresDriver, Report, Status, settled
+from . import STANDBY_WAIT, Answer, Commit, PostgresDriver, Report, Status, settled
+
+_STATUSES = tuple(Status)
 
 
 class Psycopg(PostgresDriver):
@@ -41,27 +43,29 @@ class Psycopg(PostgresDriver):
         else:
             self.raw.autocommit = value
 
-    async def begin(self, then: str) -> None:
+    async def begin(self) -> None:
         level = self.raw.isolation_level
         modes = [f"ISOLATION LEVEL {level.name.replace('_', ' ')}"] if level else []
         if self.raw.read_only is not None:
             modes.append("READ ONLY" if self.raw.read_only else "READ WRITE")
         if self.raw.deferrable is not None:
             modes.append("DEFERRABLE" if self.raw.deferrable else "NOT DEFERRABLE")
-        await self.run_outside(f"BEGIN {' '.join(modes)}; {then}")
+        await self.run_outside(" ".join(["BEGIN", *modes]))
 
-    async def commit(self, sql: str) -> bool:
+    async def commit(self, check: str) -> Commit:
         functions: list[str | None] = []
 
         def note(notice: psycopg.errors.Diagnostic) -> None:
             functions.append(notice.source_function)
 
+        kind: Any = psycopg.AsyncConnection if self.is_async else psycopg.Connection
         self.raw.add_notice_handler(note)
         try:
-            await self.end(sql)
+            # The class's own method needs no cursor. That of the connection is hooked.
+            await (self.end(f"{check}; COMMIT") if check else settled(kind.commit(self.raw)))
         finally:
             self.raw.remove_notice_handler(note)
-        return STANDBY_WAIT not in functions
+        return Commit.NOT_REPLICATED if STANDBY_WAIT in functions else Commit.DONE
 
     async def run_outside(self, sql: str) -> None:
         await self._set_autocommit(True)
@@ -71,8 +75,8 @@ class Psycopg(PostgresDriver):
         await self._set_autocommit(self._autocommit)
 
     def status(self) -> Status:
-        status = Status(self.raw.pgconn.transaction_status)
-        return Status.BUSY if status is not Status.CLOSED and self.raw.pgconn.pipeline_status else status
+        status = _STATUSES[(pgconn := self.raw.pgconn).transaction_status]
+        return Status.BUSY if pgconn.pipeline_status and status is not Status.CLOSED else status
 
     def parameter(self, name: str) -> str:
         return "" if self.is_closed() else (self.raw.pgconn.parameter_status(name.encode()) or b"").decode(errors="replace")

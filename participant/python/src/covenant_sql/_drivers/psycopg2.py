@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 import psycopg2
@@ -9,7 +10,7 @@ from psycopg2.extensions import cursor as Cursor
 from psycopg2.extensions import encodings
 from psycopg2.sql import Composable
 
-from . import Answer, PostgresDriver, Report, Status
+from . import Answer, Commit, PostgresDriver, Report, Status
 
 
 class Psycopg2(PostgresDriver):
@@ -29,12 +30,11 @@ class Psycopg2(PostgresDriver):
             cursor.execute(sql)
             return Answer(cursor.fetchall() if cursor.description else ())
 
-    async def begin(self, then: str) -> None:
+    async def begin(self) -> None:
         self.raw.autocommit = False
         # It sends only BEGIN, and this id is never used.
         self.raw.tpc_begin("covenant")
         self._has_begun = True
-        await self.run(then)
 
     async def end(self, sql: str) -> None:
         if sql == "ROLLBACK":
@@ -43,11 +43,21 @@ class Psycopg2(PostgresDriver):
             # psycopg2 does not notice the end, and the server would log a warning about its own ROLLBACK.
             await self.run(f"{sql}; BEGIN")
 
-    async def commit(self, sql: str) -> bool:
+    async def commit(self, check: str) -> Commit:
+        if check:
+            await self.run(check)
         earlier, self.raw.notices = self.raw.notices, []
         try:
-            await self.end(sql)
-            return not any("wait for synchronous replication" in notice for notice in self.raw.notices)
+            # Without `tpc_prepare` it sends a plain COMMIT.
+            self.raw.tpc_commit()
+            self._has_begun = False
+            is_cancelled = any("wait for synchronous replication" in notice for notice in self.raw.notices)
+            return Commit.NOT_REPLICATED if is_cancelled else Commit.DONE
+        except psycopg2.Error:
+            # psycopg2 keeps the id, and would refuse every commit and rollback until a transaction with one has ended.
+            with suppress(psycopg2.Error):
+                self.raw.tpc_begin("covenant")
+            raise
         finally:
             earlier += self.raw.notices
             self.raw.notices = earlier

@@ -155,16 +155,18 @@ class CovenantMixin(_Base):
         def join() -> bool:
             is_due = not self.branch and self.connection is raw and self._thread == threading.get_ident()
             if span := is_due and self.span():
+                if any(one.raw is raw and one.lease for one in list(span.core.branches.values())):
+                    # The library's own statements are opening the branch.
+                    return False
                 with django_errors():
                     span.join(self)
             # Whoever counts as a user of the branch shows it the statement.
             if (branch := self.branch) and not branch.is_used():
                 if self.slot.span:
                     self.slot.span.note_change(self.alias)
-                if branch.is_blank:
-                    with django_errors():
-                        branch.expect(None)
-                        block(branch.make_ready())
+                branch.expose()
+                with django_errors():
+                    block(branch.catch_up())
             return bool(span)
 
         _raw.watch(raw, join)

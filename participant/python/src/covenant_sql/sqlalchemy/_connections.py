@@ -414,7 +414,7 @@ class Router:
         pooled, branch = self.route(None)
         if branch:
             branch.check(scope_in(branch.state))
-            branch.expect(None)
+            branch.expose()
             wait(branch.is_async and branch.needs_announcement(), lambda _: branch.catch_up())
             branch.is_touched = True
         self.note(Trace.WRITES, branch)

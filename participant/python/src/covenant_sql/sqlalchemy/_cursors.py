@@ -12,7 +12,6 @@ from .._core.branch import Branch
 from .._core.locked import may_lock_tables
 from .._core.mysql import MysqlBranch
 from .._core.statements import implicit_commit_in
-from .._drivers import settled
 from ..errors import causes_of
 from ._engines import scope_in, wait
 from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, SAVEPOINT, Trace, trace_of
@@ -118,7 +117,7 @@ class Cursor:
 def _in_branch(branch: Branch, statement: object, is_batch: bool) -> Iterator[None]:
     branch.state.check()
     turn = vars(branch.lease)["turn"]
-    wait(branch.is_async, lambda _: settled(turn.acquire()))
+    wait(True, lambda _: turn.acquire()) if branch.is_async else turn.acquire()
     try:
         with branch.used(scope_in(branch.state)):
             wait(branch.is_async, lambda _: branch.before(statement))

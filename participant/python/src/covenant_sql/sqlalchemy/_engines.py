@@ -64,13 +64,15 @@ class EngineSource(Source):
 
 def name_in(core: Any, dialect: Dialect) -> str | None:
     """The name by which a transaction knows an engine."""
-    sources = core.setup.sources.items()
-    return next((name for name, one in sources if isinstance(one, EngineSource) and one.engine.dialect is dialect), None)
+    for name, one in core.setup.sources.items():
+        if isinstance(one, EngineSource) and one.engine.dialect is dialect:
+            return str(name)
+    return None
 
 
 def current_core(dialect: Dialect) -> Any:
     """The transaction that work with this engine must join, or None."""
-    handle = binding() if dialect in GIVEN else None
+    handle = binding() if enclosing() and dialect in GIVEN else None
     return handle._core if handle and name_in(handle._core, dialect) else None
 
 
