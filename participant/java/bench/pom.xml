@@ -9,7 +9,7 @@
     <version>0.1.4</version>
   </parent>
   <artifactId>covenant-bench</artifactId>
-  <description>Compares Covenant with Narayana and Atomikos. Start it with the script `run`.</description>
+  <description>Compares Covenant with Narayana, Atomikos and Spring's own manager. Start it with the script `run`.</description>
 
   <properties>
     <maven.install.skip>true</maven.install.skip>
@@ -21,8 +21,14 @@
   <dependencies>
     <dependency>
       <groupId>covenant</groupId>
-      <artifactId>covenant-jta</artifactId>
+      <artifactId>covenant-spring-boot-starter</artifactId>
       <version>${project.version}</version>
+      <exclusions>
+        <exclusion>
+          <groupId>org.springframework.boot</groupId>
+          <artifactId>spring-boot-starter-logging</artifactId>
+        </exclusion>
+      </exclusions>
     </dependency>
     <dependency>
       <groupId>org.postgresql</groupId>

@@ -11,7 +11,7 @@ import javax.sql.DataSource;
 
 /** The application that every side runs. Only its transaction manager and its pools differ. */
 abstract class Application {
-  private static final String UPDATE = "UPDATE accounts SET balance = balance + ? WHERE id = ?";
+  static final String UPDATE = "UPDATE accounts SET balance = balance + ? WHERE id = ?";
 
   TransactionManager transactions;
   DataSource from;
@@ -34,7 +34,7 @@ abstract class Application {
     }
   }
 
-  /** Moves one unit, and returns when both databases have committed. */
+  /** Moves one unit, and returns when that has been committed. */
   void transfer(int account) throws Exception {
     transactions.begin();
     try (Connection connection = from.getConnection()) {

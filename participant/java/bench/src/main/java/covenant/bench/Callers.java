@@ -29,7 +29,7 @@ public final class Callers {
     this.application = application;
   }
 
-  /** The only argument is the side's name. */
+  /** The arguments are the side's name and the number of databases. */
   public static void main(String[] arguments) throws Exception {
     // The threads of a transaction manager would keep the process alive.
     Thread.setDefaultUncaughtExceptionHandler(
@@ -38,7 +38,7 @@ public final class Callers {
           Runtime.getRuntime().halt(1);
         });
     Path log = Files.createDirectory(Path.of(Main.variable("BENCH_DIRECTORY"), arguments[0]));
-    var callers = new Callers(Side.named(arguments[0]).start(log));
+    var callers = new Callers(Side.named(arguments[0]).start(log, Integer.parseInt(arguments[1])));
     var input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
     for (String line; (line = input.readLine()) != null; ) {
       System.out.println(ANSWER + callers.obey(line.split(" ")));

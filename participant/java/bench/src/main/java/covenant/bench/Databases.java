@@ -39,14 +39,14 @@ final class Databases implements AutoCloseable {
     return from.getMetaData().getDatabaseProductVersion().split(" ")[0];
   }
 
-  /** Checks that exactly these transfers have been added in both databases, and none is open. */
-  void check(long transfers) throws SQLException {
+  /** Checks that exactly these transfers have been made in so many databases, and none is open. */
+  void check(long transfers, int databases) throws SQLException {
     committed += transfers;
     String prepared = "SELECT count(*) FROM pg_prepared_xacts";
     expect("the number of prepared transactions", "0", from, prepared);
     String sum = "SELECT sum(balance) FROM accounts";
     expect("the sum in " + FROM, "" + -committed, from, sum);
-    expect("the sum in " + TO, "" + committed, to, sum);
+    expect("the sum in " + TO, "" + (databases == 1 ? 0 : committed), to, sum);
   }
 
   private static void expect(String what, String expected, Connection database, String query)

@@ -18,7 +18,7 @@ final class Jvm implements AutoCloseable {
   final Side side;
   private final Process process;
 
-  Jvm(Side side, List<String> options) throws IOException {
+  Jvm(Side side, Options options) throws IOException {
     this.side = side;
     var command = new ArrayList<String>();
     command.add(Path.of(System.getProperty("java.home"), "bin", "java").toString());
@@ -26,8 +26,8 @@ final class Jvm implements AutoCloseable {
     command.add("-Djava.library.path=" + Main.variable("BENCH_DIRECTORY"));
     command.add("-Dorg.slf4j.simpleLogger.defaultLogLevel=warn");
     command.add("-Dorg.jboss.logging.provider=slf4j");
-    options.forEach(option -> command.add(option.replace("SIDE", side.toString())));
-    command.addAll(List.of(Callers.class.getName(), side.toString()));
+    options.javaOptions.forEach(option -> command.add(option.replace("SIDE", side.toString())));
+    command.addAll(List.of(Callers.class.getName(), side.toString(), "" + options.databases));
     process = new ProcessBuilder(command).redirectError(ProcessBuilder.Redirect.INHERIT).start();
   }
 

@@ -58,6 +58,8 @@ public final class Main {
       var report =
           new Report(
               levels,
+              options.databases,
+              options.hasSlowDisk,
               databases.version(),
               System.getProperty("java.version"),
               Runtime.getRuntime().availableProcessors());
@@ -72,7 +74,7 @@ public final class Main {
     try {
       for (Side side : options.sides) {
         System.err.println("warming up " + side);
-        var jvm = new Jvm(side, options.javaOptions);
+        var jvm = new Jvm(side, options);
         jvms.add(jvm);
         jvm.openPools(Math.min(WARM_UP_CALLERS, options.pool));
         turn(jvm, WARM_UP_CALLERS, options.warmUp);
@@ -119,8 +121,8 @@ public final class Main {
     Cpu before = Cpu.now(jvm.pid());
     long[] answer = jvm.turn(callers, length);
     // The check comes at once, so that it would catch a side that answers before it has committed.
-    databases.check(answer.length - 1);
-    if (jvm.side == Side.COVENANT) {
+    databases.check(answer.length - 1, options.databases);
+    if (jvm.side == Side.COVENANT && options.databases > 1) {
       Thread.sleep(Math.min(length.toMillis(), MAX_AFTERMATH_MS));
     }
     Cpu used = Cpu.now(jvm.pid()).since(before);

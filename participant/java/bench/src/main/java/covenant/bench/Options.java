@@ -21,7 +21,10 @@ final class Options {
 
       Runs the same transfer over two PostgreSQL databases through several transaction managers.
 
-        --sides LIST         of covenant, narayana-journal, narayana-file, atomikos and bare; default: all
+        --databases N        1 runs only the first UPDATE, in Spring Boot with and without Covenant; default: 2
+        --slow-disk          makes every fsync of every process take 1 ms more
+        --sides LIST         of covenant, narayana-journal, narayana-file, atomikos and bare, or with one
+                             database of covenant and spring; default: all
         --concurrency LIST   how many transfers run at a time, at most 128; default: 1,16,64
         --pool N             the most connections in each pool; default: one for each caller
         --rounds N           how many turns each side has at each concurrency; default: 5
@@ -36,7 +39,9 @@ final class Options {
       under TMPDIR, or else /var/tmp. BENCH_BUILD=false uses the last build.
       """;
 
-  List<Side> sides = List.of(Side.values());
+  int databases = 2;
+  boolean hasSlowDisk;
+  List<Side> sides = List.of();
   List<Integer> concurrencies = List.of(1, 16, 64);
   int pool = MAX_CONCURRENCY;
   int rounds = 5;
@@ -47,12 +52,21 @@ final class Options {
   Path plot;
 
   Options(String... arguments) {
-    for (int at = 0; at < arguments.length; at += 2) {
-      if (at + 1 == arguments.length) {
+    for (int at = 0; at < arguments.length; at++) {
+      if (arguments[at].equals("--slow-disk")) {
+        hasSlowDisk = true;
+      } else if (at + 1 == arguments.length) {
         throw new IllegalArgumentException(arguments[at] + " has no value; see --help");
+      } else {
+        set(arguments[at], arguments[++at]);
       }
-      set(arguments[at], arguments[at + 1]);
     }
+    List<Side> suited = Arrays.stream(Side.values()).filter(one -> one.suits(databases)).toList();
+    if (!suited.containsAll(sides)) {
+      throw new IllegalArgumentException(
+          "--databases is " + databases + ", so give some of " + suited);
+    }
+    sides = sides.isEmpty() ? suited : sides;
   }
 
   private void set(String flag, String value) {
@@ -61,6 +75,7 @@ final class Options {
       case "--sides" -> sides = list.stream().map(Side::named).distinct().sorted().toList();
       case "--concurrency" ->
           concurrencies = list.stream().map(one -> number(flag, one, MAX_CONCURRENCY)).toList();
+      case "--databases" -> databases = number(flag, value, 2);
       case "--pool" -> pool = number(flag, value, MAX_CONCURRENCY);
       case "--rounds" -> rounds = number(flag, value, MAX_ROUNDS);
       case "--turn" -> turn = time(flag, value);

@@ -25,7 +25,10 @@ final class Plot {
             .flatMapToDouble(level -> level.turns.keySet().stream().mapToDouble(level::rate))
             .max()
             .orElseThrow();
-    String title = "Transfers a second over two PostgreSQL databases";
+    String title =
+        report.databases() == 1
+            ? "Transactions a second in one PostgreSQL database"
+            : "Transfers a second over two PostgreSQL databases";
     var plot = new Plot();
     plot.text(MARGIN, 30, BOLD + " font-size=\"17\"", title);
     plot.text(MARGIN, 50, FAINT, "More is better. " + report.conditions() + ".");

@@ -7,7 +7,13 @@ import java.util.Locale;
 import java.util.StringJoiner;
 
 /** The results of a run, as a table or as JSON. */
-record Report(List<Level> levels, String postgres, String java, int cores) {
+record Report(
+    List<Level> levels,
+    int databases,
+    boolean hasSlowDisk,
+    String postgres,
+    String java,
+    int cores) {
   private static final String ROW = "%9s  %-16s %11s %8s %8s %7s %11s %10s  %s";
 
   static String format(String form, Object... values) {
@@ -15,7 +21,8 @@ record Report(List<Level> levels, String postgres, String java, int cores) {
   }
 
   String conditions() {
-    return format("PostgreSQL %s, Java %s, %d cores for everything", postgres, java, cores);
+    String disk = hasSlowDisk ? ", 1 ms added to each fsync" : "";
+    return format("PostgreSQL %s, Java %s, %d cores for everything%s", postgres, java, cores, disk);
   }
 
   String table() {
@@ -58,11 +65,12 @@ record Report(List<Level> levels, String postgres, String java, int cores) {
     }
     return format(
         """
-        {"postgres_version": "%s", "java_version": "%s", "cores": %d, "results": [
+        {"postgres_version": "%s", "java_version": "%s", "cores": %d, "databases": %d,
+         "slow_disk": %b, "results": [
         %s
         ]}
         """,
-        postgres, java, cores, results);
+        postgres, java, cores, databases, hasSlowDisk, results);
   }
 
   private static String json(Level level, Side side) {

@@ -10,12 +10,18 @@ enum Side {
   NARAYANA_JOURNAL("Narayana, journal"),
   NARAYANA_FILE("Narayana, file store"),
   ATOMIKOS("Atomikos"),
-  BARE("no manager, no log");
+  BARE("no manager, no log"),
+  SPRING("Spring's own manager");
 
   final String title;
 
   Side(String title) {
     this.title = title;
+  }
+
+  /** Whether it can run a transaction with this many databases. */
+  boolean suits(int databases) {
+    return this == COVENANT || (this == SPRING) == (databases == 1);
   }
 
   static Side named(String name) {
@@ -29,13 +35,14 @@ enum Side {
   }
 
   /** Starts the side's transaction manager, with its log in this directory. */
-  Application start(Path log) throws Exception {
+  Application start(Path log, int databases) throws Exception {
     return switch (this) {
-      case COVENANT -> new OnCovenant();
+      case COVENANT -> databases == 1 ? new OnSpring(true) : new OnCovenant();
       case NARAYANA_JOURNAL -> new OnNarayana(log, true);
       case NARAYANA_FILE -> new OnNarayana(log, false);
       case ATOMIKOS -> new OnAtomikos(log);
       case BARE -> new Bare();
+      case SPRING -> new OnSpring(false);
     };
   }
 
