@@ -226,7 +226,7 @@ func (t *transaction) unknown(why error) *Error {
 
 // confirm ends a run whose outcome was unknown, after a later run found the key used by it. The coordinator may know more.
 func (t *transaction) confirm(ctx context.Context) (Result, error) {
-	t.pending = slices.DeleteFunc(slices.Clone(t.sent), func(name string) bool { return name == t.covenant.keysIn })
+	t.pending = slices.Clone(t.sent)
 	if len(t.sent) == 0 {
 		return Result{TransactionID: t.id}, nil
 	}
@@ -235,6 +235,10 @@ func (t *transaction) confirm(ctx context.Context) (Result, error) {
 	view, _ := t.covenant.client.Get(ctx, t.id, time.Time{}) // Without an answer, the key is the proof.
 	switch verdict := t.judge(view); {
 	case verdict == nil || verdict.Kind == ErrUnknown:
+		// The key has been read there, although the agent may not have read the proof yet.
+		if t.pending = slices.DeleteFunc(t.pending, func(name string) bool { return name == t.covenant.keysIn }); len(t.pending) == 0 {
+			t.pending = nil
+		}
 		return Result{t.id, t.pending}, nil
 	case verdict.Kind == ErrAborted:
 		return Result{TransactionID: t.id}, newError(ErrHeuristic, "HEURISTIC", "the transaction was aborted, but the branch with its key has committed; `covenant tx show %s` shows it", t.id).of(t.id)

@@ -236,9 +236,10 @@ pub(super) async fn confirm(shared: &Shared) -> Result<Committed, Error> {
                     "it is ABORTED, but the branch with its key has committed",
                 ));
             }
-            known => return known,
+            known => sent = known?.not_visible,
         }
     }
+    // The key has been read there, although the agent may not have read the proof yet.
     sent.retain(|name| Some(name) != shared.settings.keys_in.as_ref());
     Ok(Committed::new(id, sent))
 }
