@@ -2,6 +2,7 @@ package covenant.bench;
 
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.lang.management.ManagementFactory;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -15,8 +16,9 @@ import java.util.concurrent.ThreadLocalRandom;
 import java.util.stream.LongStream;
 
 /**
- * The main class of one side's JVM. It reads {@code pools SIZE} or {@code turn CALLERS NANOS} from
- * its input, and answers each with one line. A transfer that fails ends the process.
+ * The main class of one side's JVM. It reads {@code pools SIZE}, {@code turn CALLERS NANOS} or
+ * {@code compiled} from its input, and answers each with one line. A transfer that fails ends the
+ * process.
  */
 public final class Callers {
   /** Begins an answer, because the libraries print lines of their own. */
@@ -47,6 +49,9 @@ public final class Callers {
   }
 
   private String obey(String[] command) throws Exception {
+    if (command[0].equals("compiled")) {
+      return "" + ManagementFactory.getCompilationMXBean().getTotalCompilationTime();
+    }
     int count = Integer.parseInt(command[1]);
     if (command[0].equals("turn")) {
       return turn(count, Long.parseLong(command[2]));

@@ -23,7 +23,10 @@ final class Jvm implements AutoCloseable {
     var command = new ArrayList<String>();
     command.add(Path.of(System.getProperty("java.home"), "bin", "java").toString());
     command.addAll(List.of("-Xms512m", "-Xmx512m", "-cp", System.getProperty("java.class.path")));
+    // With the usual thresholds, the compiler works for minutes, and longest for the slowest side.
+    command.add("-XX:CompileThresholdScaling=0.1");
     command.add("-Djava.library.path=" + Main.variable("BENCH_DIRECTORY"));
+    command.add("-Dbench.slowDisk=" + options.hasSlowDisk);
     command.add("-Dorg.slf4j.simpleLogger.defaultLogLevel=warn");
     command.add("-Dorg.jboss.logging.provider=slf4j");
     options.javaOptions.forEach(option -> command.add(option.replace("SIDE", side.toString())));
@@ -43,6 +46,11 @@ final class Jvm implements AutoCloseable {
   long[] turn(int callers, Duration length) throws IOException {
     String answer = ask("turn " + callers + " " + length.toNanos());
     return Arrays.stream(answer.split(" ")).mapToLong(Long::parseLong).toArray();
+  }
+
+  /** How long its just-in-time compilers have worked so far. */
+  Duration compiled() throws IOException {
+    return Duration.ofMillis(Long.parseLong(ask("compiled")));
   }
 
   private String ask(String command) throws IOException {

@@ -19,6 +19,8 @@ public final class Main {
   /** Enough callers to keep the code hot, and few enough to leave CPU time to the compiler. */
   private static final int WARM_UP_CALLERS = 4;
 
+  private static final Duration WARM_UP_STEP = Duration.ofSeconds(3);
+
   private final Options options;
   private final Databases databases;
   private final List<Jvm> jvms = new ArrayList<>();
@@ -77,7 +79,7 @@ public final class Main {
         var jvm = new Jvm(side, options);
         jvms.add(jvm);
         jvm.openPools(Math.min(WARM_UP_CALLERS, options.pool));
-        turn(jvm, WARM_UP_CALLERS, options.warmUp);
+        warmUp(jvm, WARM_UP_CALLERS);
       }
       var levels = new ArrayList<Level>();
       for (int concurrency : options.concurrencies) {
@@ -91,11 +93,24 @@ public final class Main {
     }
   }
 
+  /** A compiler that is still at work would take half of a JVM's CPU time. */
+  private void warmUp(Jvm jvm, int callers) throws IOException, SQLException {
+    Duration step = options.warmUp.compareTo(WARM_UP_STEP) < 0 ? options.warmUp : WARM_UP_STEP;
+    for (long left = options.warmUp.dividedBy(step); left > 0; left--) {
+      Duration before = jvm.compiled();
+      databases.check(jvm.turn(callers, step).length - 1, options.databases);
+      if (jvm.compiled().minus(before).compareTo(step.dividedBy(20)) < 0) {
+        return;
+      }
+    }
+    System.err.println("the compiler of " + jvm.side + " is still at work; raise --warm-up");
+  }
+
   private Level level(int concurrency) throws IOException, SQLException, InterruptedException {
     System.err.println(concurrency + " at a time: warming up the new connections");
     for (Jvm jvm : jvms) {
       jvm.openPools(Math.min(concurrency, options.pool));
-      turn(jvm, concurrency, options.turn);
+      warmUp(jvm, concurrency);
     }
     var level = new Level(concurrency);
     for (int round = 0; round < options.rounds; round++) {

@@ -20,6 +20,8 @@ final class OnNarayana extends Application {
   OnNarayana(Path log, boolean hasJournal) throws IOException {
     setDefault("CoreEnvironmentBean.nodeIdentifier", "bench");
     setDefault("CoordinatorEnvironmentBean.transactionStatusManagerEnable", false);
+    // Preparing the branches at once pays only where the disk is slower than a change of threads.
+    setDefault("CoordinatorEnvironmentBean.asyncPrepare", Boolean.getBoolean("bench.slowDisk"));
     for (String store : new String[] {"", "communicationStore.", "stateStore."}) {
       setDefault("ObjectStoreEnvironmentBean." + store + "objectStoreDir", log);
     }

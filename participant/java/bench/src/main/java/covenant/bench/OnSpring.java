@@ -25,9 +25,9 @@ final class OnSpring extends Application {
   }
 
   @Override
-  void openPools(int size) {
+  void openPools(int size) throws SQLException {
     from = pool(Databases.FROM, size);
-    if (from instanceof CovenantDataSource != hasCovenant) {
+    if (from.isWrapperFor(CovenantDataSource.class) != hasCovenant) {
       throw new IllegalStateException("this side has the wrong data source: " + from.getClass());
     }
   }

@@ -29,7 +29,7 @@ final class Options {
         --pool N             the most connections in each pool; default: one for each caller
         --rounds N           how many turns each side has at each concurrency; default: 5
         --turn TIME          the length of a turn, such as 500ms; default: 3s
-        --warm-up TIME       how long each side runs before anything is measured; default: 30s
+        --warm-up TIME       the longest wait for a JVM's compiler to come to rest; default: 60s
         --java-option TEXT   an option for each side's JVM, in which SIDE stands for the side's name;
                              may be repeated. -D overrides a setting of Narayana or Atomikos.
         -o, --output FORMAT  table or json; default: table
@@ -46,7 +46,7 @@ final class Options {
   int pool = MAX_CONCURRENCY;
   int rounds = 5;
   Duration turn = Duration.ofSeconds(3);
-  Duration warmUp = Duration.ofSeconds(30);
+  Duration warmUp = Duration.ofSeconds(60);
   final List<String> javaOptions = new ArrayList<>();
   boolean isJson;
   Path plot;
