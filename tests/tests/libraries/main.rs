@@ -17,3 +17,4 @@ mod together;
 mod traps;
 mod trees;
 mod unhurried;
+mod wire;

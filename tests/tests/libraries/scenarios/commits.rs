@@ -122,6 +122,7 @@ pub(super) async fn the_coordinator_learns_the_key_and_which_branches_are_the_ro
             xa::read_tree(orders).is_some() || !has_call,
             "the key has pushed out the tree"
         );
+        ensure!(xa::is_early(orders) && xa::is_early(stock), "{lists:?}");
         let is_roots = |list| xa::read_list(id, list).map(|list| xa::is_of_root(&list[0]));
         ensure!(
             [orders, stock].map(is_roots) == [Some(true), Some(!has_call)],

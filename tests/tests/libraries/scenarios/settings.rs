@@ -6,7 +6,7 @@ use covenant_tests::prelude::*;
 
 use super::Stage;
 use crate::script::{Script, only, write};
-use crate::service::Service;
+use crate::service::{Language, Service};
 use crate::traps::Trap;
 
 /// The timeouts that a library may set, as one text.
@@ -177,8 +177,11 @@ pub(super) async fn only_prepared_transactions_add_to_the_statistics(stage: &mut
         stage.first.run(&only(ORDERS, &label)).is("committed").await?;
         stage.shop.expect_in(ORDERS, &label);
     }
+    // This entry shows that such statements are counted. Only Rust has one of its own, for the mark.
+    orders.run("SET covenant_test.counted = 1").await?;
+    let expected = 1 + usize::from(matches!(stage.language, Language::Rust));
     let mut own = orders.rows(entries).await?.concat();
     own.retain(|query| ["covenant", "LOCAL"].iter().any(|word| query.contains(word)));
-    ensure!(own.len() == 1, "pg_stat_statements has {own:?}");
+    ensure!(own.len() == expected, "pg_stat_statements has {own:?}");
     stage.shop.settles().await
 }

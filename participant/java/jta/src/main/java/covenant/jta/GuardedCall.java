@@ -278,9 +278,9 @@ final class GuardedCall {
     return guard.guarded(result, method.getReturnType(), sql);
   }
 
-  private void learn(Guard.Kind kind, String sql, Object result) {
+  private void learn(Guard.Kind kind, String sql, Object result) throws SQLException {
     if (kind.isExecution() || name.equals("getUpdateCount") || name.equals("getLargeUpdateCount")) {
-      branch.hasWritten |= countsRows(result);
+      branch.hasWritten = branch.hasWritten || countsRows(result) || hasChangedRows(sql, result);
     } else if (result instanceof Savepoint savepoint) {
       branch.savepoints.set(savepoint);
     } else if (result instanceof Statement statement && guard.handle.own == null) {
@@ -359,6 +359,15 @@ final class GuardedCall {
       error.addSuppressed(
           branch.state.own(new TransactionAbortedException(reason, "in " + branch.name)));
     }
+  }
+
+  /** Knowing that saves PostgreSQL a round trip at the commit, and execute() does not tell. */
+  private boolean hasChangedRows(String sql, Object result) throws SQLException {
+    return Boolean.FALSE.equals(result)
+        && branch instanceof PostgresBranch
+        && sql != null
+        && writes(sql)
+        && ((Statement) guard.target).getUpdateCount() > 0;
   }
 
   private static boolean writes(String sql) {

@@ -1,0 +1,101 @@
+//! Writes down what a library sends to PostgreSQL: the first word of each statement, and `|` between two round trips.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use covenant_tests::chaos::proxy::{Chunk, Proxy};
+use covenant_tests::prelude::*;
+
+/// How long each answer is held back. A request that comes meanwhile has not waited for it, and shares its round trip.
+const DELAY: Duration = Duration::from_millis(5);
+
+#[derive(Default)]
+struct Session {
+    unread: Vec<u8>,
+    /// The texts of its prepared statements, by name.
+    prepared: HashMap<String, String>,
+    bound: String,
+    is_waiting: bool,
+}
+
+#[derive(Default)]
+struct Heard {
+    sessions: HashMap<u64, Session>,
+    words: Vec<String>,
+}
+
+pub(crate) struct Wire {
+    proxy: Proxy,
+    heard: Arc<Mutex<Heard>>,
+}
+
+impl Wire {
+    pub(crate) async fn start(server: SocketAddr) -> Result<Self> {
+        let (proxy, heard) = (Proxy::start(server).await?, Arc::<Mutex<Heard>>::default());
+        let shared = heard.clone();
+        proxy.tap(Box::new(move |chunk| {
+            let heard = shared.clone();
+            Box::pin(async move {
+                if !chunk.is_up {
+                    tokio::time::sleep(DELAY).await;
+                }
+                heard.lock().unwrap().add(&chunk);
+                Some(chunk.bytes)
+            })
+        }));
+        Ok(Self { proxy, heard })
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.proxy.address()
+    }
+
+    /// What was sent since the last call.
+    pub(crate) fn take(&self) -> String {
+        let words = std::mem::take(&mut self.heard.lock().unwrap().words);
+        words.get(1..).unwrap_or_default().join(" ")
+    }
+}
+
+impl Heard {
+    fn add(&mut self, chunk: &Chunk) {
+        let session = self.sessions.entry(chunk.connection).or_default();
+        let was_waiting = std::mem::replace(&mut session.is_waiting, chunk.is_up);
+        if !chunk.is_up {
+            return;
+        }
+        self.words.extend((!was_waiting).then(|| "|".to_owned()));
+        session.unread.extend(&chunk.bytes);
+        while let Some(message) = session.next_message() {
+            // No statement of the scenario has a semicolon in a literal.
+            let text = session.executed_by(&message);
+            let firsts = text.split(';').filter_map(|one| one.split_whitespace().next());
+            self.words.extend(firsts.map(str::to_uppercase));
+        }
+    }
+}
+
+impl Session {
+    fn next_message(&mut self) -> Option<Vec<u8>> {
+        let length = match *self.unread.first_chunk()? {
+            // The messages before the login have no type.
+            [0, a, b, c, _] => u32::from_be_bytes([0, a, b, c]),
+            [_, length @ ..] => u32::from_be_bytes(length) + 1,
+        } as usize;
+        (self.unread.len() >= length).then(|| self.unread.drain(..length).collect())
+    }
+
+    fn executed_by(&mut self, message: &[u8]) -> String {
+        let mut texts = message[5..].split(|byte| *byte == 0).map(String::from_utf8_lossy);
+        let [first, second] = [(); 2].map(|()| texts.next().unwrap_or_default().into_owned());
+        match message[0] {
+            b'Q' => return first,
+            b'E' => return self.bound.clone(),
+            b'P' => drop(self.prepared.insert(first, second)),
+            b'B' => self.bound = self.prepared.get(&second).cloned().unwrap_or_default(),
+            _ => {}
+        }
+        String::new()
+    }
+}
