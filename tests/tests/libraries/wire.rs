@@ -40,7 +40,7 @@ impl Wire {
                 if !chunk.is_up {
                     tokio::time::sleep(DELAY).await;
                 }
-                heard.lock().unwrap().add(&chunk);
+                heard.lock().expect("no tap panics").add(&chunk);
                 Some(chunk.bytes)
             })
         }));
@@ -53,7 +53,7 @@ impl Wire {
 
     /// What was sent since the last call.
     pub(crate) fn take(&self) -> String {
-        let words = std::mem::take(&mut self.heard.lock().unwrap().words);
+        let words = std::mem::take(&mut self.heard.lock().expect("no tap panics").words);
         words.get(1..).unwrap_or_default().join(" ")
     }
 }
