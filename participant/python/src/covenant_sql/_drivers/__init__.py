@@ -202,7 +202,7 @@ class PostgresDriver(Driver):
         """Learns how a statement of the application has ended, if the driver does not tell the session's state."""
 
     async def ask(self, sql: str, values: Sequence[str]) -> Sequence[Sequence[Any]]:
-        """The rows of a query with values, as for `filled`. It is prepared if the application's statements are."""
+        """The rows of a query with values, as for `filled`."""
         return (await self.run(filled(sql, values))).rows
 
     async def call(self, sql: str, values: Sequence[str]) -> None:
