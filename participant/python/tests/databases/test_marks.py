@@ -146,6 +146,41 @@ def test_a_rollback_to_before_the_mark_is_no_end(covenant, savepoint, cause):
     assert items() == [[1], [1] if cause == "stock" else []]
 
 
+@pytest.mark.parametrize("then", ["SAVEPOINT late; ROLLBACK TO late", "RESET ALL", "driver", "child"])
+def test_a_repeated_mark_hides_no_commit(covenant, then):
+    with pytest.raises(Misuse, match="may have taken effect"), covenant.transaction() as tx:
+        orders = tx.connection("orders")
+        insert(tx, 1, ("orders",))
+        orders.execute("SAVEPOINT early")
+        orders.pgconn.exec_(b"COMMIT AND CHAIN")
+        if then in ("driver", "child"):
+            with suppress(ZeroDivisionError), orders.transaction() if then == "driver" else tx.nested():
+                insert(tx, 2, ("orders",))
+                raise ZeroDivisionError
+        else:
+            orders.execute(then)
+        insert(tx, 1, ("stock",))
+    assert items() == [[1], []]
+
+
+def test_nor_does_it_under_asyncio():
+    async def main():
+        async with AsyncCovenant(COORDINATOR, {"orders": ORDERS}).transaction() as tx:
+            orders = await tx.connection("orders")
+            await orders.execute("INSERT INTO item (id) VALUES (1); SAVEPOINT early")
+            pgconn = orders.pgconn
+            await orders.execute("SELECT 1")
+            pgconn.exec_(b"COMMIT AND CHAIN")
+            with suppress(ZeroDivisionError):
+                async with orders.transaction():
+                    raise ZeroDivisionError
+            await orders.execute("INSERT INTO item (id) VALUES (2)")
+
+    with pytest.raises(Misuse, match="may have taken effect"):
+        asyncio.run(main())
+    assert items() == [[1], []]
+
+
 @pytest.mark.parametrize("connect", [psycopg.connect, psycopg2.connect])
 def test_a_refused_commit_and_a_swallowed_error_leave_the_connection_usable(connect):
     sql("orders", "CREATE TABLE IF NOT EXISTS seat (id INT UNIQUE DEFERRABLE INITIALLY DEFERRED)")

@@ -150,6 +150,9 @@ class Branch(ABC):
     def saw_savepoint(self) -> None:  # noqa: B027
         """Learns of a savepoint that the driver sets by itself."""
 
+    async def check_late_mark(self) -> None:  # noqa: B027
+        """Comes before a savepoint. It raises if the transaction has ended unseen, which a repeated mark would hide."""
+
     def saw_rollback(self) -> None:  # noqa: B027
         """Learns of a rollback to a savepoint, which may undo the announcement."""
 

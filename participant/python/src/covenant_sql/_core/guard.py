@@ -87,6 +87,8 @@ class Guarded:
             elif name in _STATEMENT_METHODS:
                 block(self._branch.before(query))
             elif name in ("__enter__", "__aenter__") and not hasattr(self._target, "execute"):
+                if not self._branch.is_async:
+                    block(self._branch.check_late_mark())
                 self._branch.open_blocks.add(self._target)
             elif self._branch.is_blank and name not in _LOCKLESS_METHODS and not self._branch.is_async:
                 self._branch.expect(None)
@@ -116,6 +118,8 @@ class Guarded:
     async def _finish(self, name: str, query: object, pending: Awaitable[Any]) -> Any:
         try:
             with self._used(name):
+                if name in ("__aenter__", "start"):
+                    await self._branch.check_late_mark()
                 if name in _STATEMENT_METHODS:
                     await self._branch.before(query)
                 elif name in ("__aenter__", "__anext__"):

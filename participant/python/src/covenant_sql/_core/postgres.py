@@ -124,6 +124,17 @@ class PostgresBranch(Branch):
     def saw_savepoint(self) -> None:
         self._has_savepoint = self.is_touched = True
 
+    async def check_late_mark(self) -> None:
+        if self._is_mark_late:
+            await self._check_mark()
+
+    async def _check_mark(self) -> None:
+        if self._has_mark and self._is_exposed and self.driver.status() is Status.IN_TRANSACTION:
+            with self._own():
+                (shown,) = await self.driver.show(["covenant.branch"])
+            if as_text(shown) != "open":
+                raise self.state.fail(self.ended_by_application())
+
     def saw_rollback(self) -> None:
         self._has_mark &= not self._is_mark_late
         if self._has_late_timeouts:
@@ -184,6 +195,7 @@ class PostgresBranch(Branch):
         return None if rows[0][0] is None else as_text(rows[0][0])
 
     async def begin_children(self, depths: Sequence[int]) -> None:
+        await self.check_late_mark()
         self.saw_savepoint()
         await self._run_at_savepoint("; ".join(f"SAVEPOINT covenant_{depth}" for depth in depths))
 
@@ -298,8 +310,12 @@ class PostgresBranch(Branch):
         await super().before(query)
         self.is_touched = True
         if _ABOUT_SETTINGS.search(text := self.driver.text_of(query)):
-            self._has_savepoint |= bool(_SAVEPOINT.search(text))
-            self._has_mark &= not _RESET_ALL.search(text)
+            if _SAVEPOINT.search(text):
+                await self.check_late_mark()
+                self._has_savepoint = True
+            if _RESET_ALL.search(text):
+                await self._check_mark()
+                self._has_mark = False
             if _ROLLBACK.search(text):
                 self.saw_rollback()
 
@@ -332,7 +348,7 @@ class PostgresBranch(Branch):
         state, said, _, routine = self.driver.report(error)
         if state == _IN_FAILED_TRANSACTION:
             return self.swallowed(self._last_error)
-        if state == "CV002" or (state == _NO_SUCH_OBJECT and _ENDED in said):
+        if state == "CV002" or (state == _NO_SUCH_OBJECT and (_ENDED in said or "covenant.branch" in said)):
             return self.ended_by_application()
         if state in ("25P01", "3B001"):
             # COMMIT AND CHAIN leaves the connection in a new transaction, which lacks a child's savepoint.

@@ -96,8 +96,12 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
 
   /** Runs before a call that may set a savepoint. */
   void beforeSavepoint() {
+    checkLateMark();
     told.beforeSavepoint();
   }
+
+  /** Throws if the transaction has ended unseen, which a repeated mark would hide later. */
+  void checkLateMark() {}
 
   /** Lowers the timeouts, and labels a global session. It returns false if it must wait. */
   abstract boolean sendAnnouncement() throws SQLException;

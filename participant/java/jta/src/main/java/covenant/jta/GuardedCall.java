@@ -250,6 +250,8 @@ final class GuardedCall {
     if (name.equals("setSavepoint")
         || (sql != null && (sends || isAdded) && SAVEPOINT.matcher(sql).find())) {
       branch.beforeSavepoint();
+    } else if (kind == Guard.Kind.BATCH) {
+      branch.checkLateMark();
     }
     Object result = call(kind, sql);
     learn(kind, sql, result);

@@ -129,6 +129,22 @@ final class PostgresBranch extends Branch {
     return true;
   }
 
+  @Override
+  void checkLateMark() {
+    try {
+      // Unlike CHECK, this takes no snapshot.
+      if (isUnwrapped && told.hasLateMark() && !query("SHOW covenant.branch").contains("open")) {
+        throw endedByApplication("", null);
+      }
+    } catch (SQLException e) {
+      if (NO_SUCH_OBJECT.equals(e.getSQLState())) {
+        throw endedByApplication("", e);
+      } else if (!IN_FAILED_TRANSACTION.equals(e.getSQLState())) {
+        throw explain(e);
+      }
+    }
+  }
+
   /** During a COPY on the driver's own connection, another statement would wait for its end. */
   @Override
   boolean isStreaming() {

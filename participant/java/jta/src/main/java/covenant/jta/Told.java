@@ -49,6 +49,10 @@ final class Told {
     return now != Level.NOTHING;
   }
 
+  boolean hasLateMark() {
+    return hasMark() && lasting == Level.NOTHING;
+  }
+
   void beforeSavepoint() {
     hasSavepoint = true;
   }

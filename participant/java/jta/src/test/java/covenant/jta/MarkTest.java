@@ -62,6 +62,38 @@ class MarkTest extends WithItems {
     }
   }
 
+  @ParameterizedTest
+  @ValueSource(strings = {"call", "text", "batch"})
+  void aRepeatedMarkHidesNoCommit(String way) throws Throwable {
+    try (Shop shop = Driver.PGJDBC.shop()) {
+      AbortedException error =
+          shop.assertAborts(
+              "ENDED_BY_APPLICATION",
+              () -> {
+                Connection orders = shop.connection("orders");
+                shop.insert("orders", 1);
+                orders.setSavepoint();
+                Statement statement = orders.createStatement();
+                Connection driver = (Connection) orders.unwrap(PGConnection.class);
+                statement.addBatch("SAVEPOINT late");
+                statement.addBatch("ROLLBACK TO late");
+                driver.commit();
+                assertThrows(
+                    SQLException.class,
+                    () -> {
+                      switch (way) {
+                        case "call" -> orders.rollback(orders.setSavepoint());
+                        case "text" ->
+                            orders.createStatement().execute("SAVEPOINT x; ROLLBACK TO x");
+                        default -> statement.executeBatch();
+                      }
+                    });
+              });
+      assertEquals(Effect.PARTIAL, Errors.effect(error));
+      assertEquals(List.of(List.of("1"), List.of()), List.of(items("orders"), items("stock")));
+    }
+  }
+
   @Test
   void aFailureThatNoGuardSeesIsNoCommit() throws Throwable {
     try (Shop shop = Driver.PGJDBC.shop()) {
