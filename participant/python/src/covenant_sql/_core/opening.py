@@ -200,6 +200,14 @@ class Opening:
             finally:
                 del self._opening[key]
 
+    def adopt(self, name: str, lease: Lease, began_at: float, has_written: bool) -> PostgresBranch:
+        """Makes the first branch of a transaction that is open in PostgreSQL."""
+        self._first_use = began_at
+        self.state.check_sql(name)
+        self.branches[name] = branch = PostgresBranch(self.state, name, lease, self.setup.failures)
+        branch.adopt(has_written)
+        return branch
+
     async def _before_opening(self, io: Waiter, name: str) -> None:
         self._start_clock()
         if self._must_become_global:

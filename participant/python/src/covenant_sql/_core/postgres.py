@@ -22,7 +22,7 @@ _UNITS_MS = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_4
 _ENDED = "covenant_transaction_has_ended"
 """A setting that does not exist. Reading it fails, and so keeps the COMMIT behind it from running."""
 _IS_OURS = "current_setting('covenant.branch', true) IS NOT DISTINCT FROM 'open'"
-_QUERIES = ("SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "WITH")
+QUERIES = ("SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "WITH")
 """These take the snapshot, so that a SELECT of the library before them changes nothing."""
 _AT_SAVEPOINTS = ("SAVEPOINT", "RELEASE", "ROLLBACK")
 _ABOUT_SETTINGS = re.compile("ROLLBACK|SAVEPOINT|RESET", re.IGNORECASE)
@@ -84,6 +84,8 @@ class PostgresBranch(Branch):
     _may_select = False
     """It has taken its snapshot, or is about to. Until then the application may choose its isolation level."""
     is_blank = True
+    answer: Commit | BaseException | None = None
+    """What has come of a COMMIT that was sent before the transaction became a branch."""
 
     @contextmanager
     def _own(self) -> Iterator[None]:
@@ -110,11 +112,18 @@ class PostgresBranch(Branch):
         await self.driver.begin()
         self.hook_commit_and_rollback()
 
+    def adopt(self, has_written: bool) -> None:
+        """In place of `open`, for a transaction that has run only queries. It sends nothing."""
+        self.is_open = self.is_touched = self._may_select = True
+        self.is_blank, self.has_written = False, has_written
+        self.driver.adopt()
+        self.hook_commit_and_rollback()
+
     def expect(self, query: object) -> None:
         if not self._may_select:
             text = "" if query is None else self.driver.text_of(query)
             word = first_word(text)
-            self._may_select = word in _QUERIES
+            self._may_select = word in QUERIES
             self.is_blank &= word in _AT_SAVEPOINTS and ";" not in text
 
     def expose(self) -> None:
@@ -257,15 +266,21 @@ class PostgresBranch(Branch):
     async def check_commit(self) -> None:
         await self._run_at_savepoint("SET CONSTRAINTS ALL IMMEDIATE")
 
-    async def commit_alone(self) -> None:
-        self._check_idle()
-        self.check_connection()
-        if self.driver.status() is Status.FAILED:
-            raise self.swallowed(self._last_error)
+    async def _commit(self) -> Commit:
+        if isinstance(self.answer, BaseException):
+            raise self.answer
         check = f"SELECT current_setting('{_ENDED}') WHERE NOT {_IS_OURS}" if self._has_mark and not self.is_reader else ""
+        return self.answer or await self.driver.commit(check)
+
+    async def commit_alone(self) -> None:
+        if self.answer is None:
+            self._check_idle()
+            self.check_connection()
+            if self.driver.status() is Status.FAILED:
+                raise self.swallowed(self._last_error)
         try:
             with self._own():
-                result = await self.driver.commit(check)
+                result = await self._commit()
         except Error as error:
             said = self.driver.report(error.__cause__ or error)
             # A fatal error may come after a commit, and an error of the class 08 may be a pooler's.

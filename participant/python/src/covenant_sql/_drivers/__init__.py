@@ -190,6 +190,12 @@ class PostgresDriver(Driver):
     async def begin(self) -> None:
         """Begins a transaction with the connection's own isolation level and access mode."""
 
+    def let_begin(self) -> None:
+        """In place of `begin`, when the caller is about to run a statement with which the driver begins by itself."""
+
+    def adopt(self) -> None:
+        """After `let_begin` and that statement, it makes the driver what `begin` would have. It sends nothing."""
+
     @abstractmethod
     async def run_outside(self, sql: str) -> None:
         """Runs a statement without a transaction."""

@@ -41,14 +41,21 @@ class Asyncpg(PostgresDriver):
 
     async def begin(self) -> None:
         modes = []
+        self.adopt()
         if adapter := self.adapter:
-            self._level, adapter.isolation_level = adapter.isolation_level, "autocommit"
             if self._level not in (None, "autocommit"):
                 modes.append(f"ISOLATION LEVEL {str(self._level).replace('_', ' ')}")
             modes += ["READ ONLY"] * bool(adapter.readonly) + ["DEFERRABLE"] * bool(adapter.deferrable)
+        await self.run(" ".join(["BEGIN", *modes]))
+
+    def adopt(self) -> None:
+        if self._has_begun:
+            return
+        if adapter := self.adapter:
+            self._level, adapter.isolation_level = adapter.isolation_level, "autocommit"
+            self._set_transaction(SimpleNamespace())
         # It makes the application's `async with connection.transaction()` a savepoint.
         self._has_begun, self.raw._top_xact = True, SimpleNamespace(_isolation=None, _managed=True)
-        await self.run(" ".join(["BEGIN", *modes]))
 
     def hook(self, name: str, function: Callable[..., Any]) -> None:
         """asyncpg has no `commit()` and `rollback()`. The adapter's call those of its transaction, if it has one."""

@@ -15,7 +15,7 @@ _STATUSES = tuple(Status)
 
 
 class Psycopg(PostgresDriver):
-    """The connection is in autocommit mode meanwhile, so that psycopg sends no BEGIN of its own."""
+    """After `begin` the connection is in autocommit mode, so that psycopg sends no BEGIN of its own."""
 
     errors = (psycopg.Error,)
 
@@ -72,7 +72,8 @@ class Psycopg(PostgresDriver):
         await self.run(sql)
 
     async def restore(self) -> None:
-        await self._set_autocommit(self._autocommit)
+        if self.raw.autocommit != self._autocommit:
+            await self._set_autocommit(self._autocommit)
 
     def status(self) -> Status:
         status = _STATUSES[(pgconn := self.raw.pgconn).transaction_status]

@@ -32,6 +32,9 @@ class Psycopg2(PostgresDriver):
 
     async def begin(self) -> None:
         self.raw.autocommit = False
+        self.let_begin()
+
+    def let_begin(self) -> None:
         # It sends only BEGIN, and this id is never used.
         self.raw.tpc_begin("covenant")
         self._has_begun = True

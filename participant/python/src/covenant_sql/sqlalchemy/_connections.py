@@ -6,9 +6,7 @@ execution options and events, works as usual, although all connections of a tran
 
 from __future__ import annotations
 
-import asyncio
 import re
-import threading
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Protocol
@@ -16,7 +14,6 @@ from weakref import WeakSet
 
 from sqlalchemy.engine import Dialect, Engine
 from sqlalchemy.pool import SingletonThreadPool, StaticPool
-from sqlalchemy.util import greenlet_spawn
 
 from .._core.branch import Branch
 from .._core.current import enclosing, is_outside_on_purpose
@@ -26,11 +23,15 @@ from .._core.locked import holds_table_locks
 from .._core.scope import Scope
 from .._core.sources import Lease
 from .._core.state import log
+from .._drivers import PostgresDriver, Status
 from .._fastapi.requests import Holder, note_unfinished
-from ..errors import Aborted, Error, Misuse, causes_of, marked
+from ..errors import Aborted, Error, Misuse, marked
 from ._cursors import Cursor
+from ._direct import Direct
 from ._engines import GIVEN, current_core, name_in, scope_in, wait
-from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, Trace, trace_of
+from ._errors import as_driver_error, began_earlier, fail_discarded, in_other_block
+from ._lent import Lent
+from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, Query, Trace, trace_of
 
 _ONLY_LOOKED_AT = frozenset(
     ("closed", "broken", "info", "record_info", "is_detached", "open", "autocommit", "get_autocommit")
@@ -40,6 +41,14 @@ _ONLY_LOOKED_AT = frozenset(
 
 class User(Protocol):
     """The session that has made a connection."""
+
+    direct: Direct | None
+
+    def direct_for(self, router: Router) -> Direct | None:
+        """The transaction in which its query runs, if that needs no branch."""
+
+    def grow(self) -> Branch | None:
+        """Makes a branch of that transaction."""
 
     def core_for(self, router: Router, statement: object) -> Core | None:
         """The transaction in which its statement runs."""
@@ -57,29 +66,6 @@ class User(Protocol):
         """Whether its own commit ends that transaction."""
 
 
-class Lent(Lease):
-    """A router's connection, for the time of one branch."""
-
-    def __init__(self, router: Router, pooled: Any) -> None:
-        super().__init__(pooled.driver_connection)
-        self.router, self.pooled = router, pooled
-        self.turn = asyncio.Lock() if self.driver.is_async else threading.RLock()
-        """Sessions of several threads or tasks may share the branch, so their statements take turns."""
-        vars(self.driver)["adapter"] = pooled.dbapi_connection
-        self._savepoints = 0
-
-    def name_savepoint(self) -> str:
-        """A name that no other session of the branch has. Later branches repeat it, which spares pg_stat_statements."""
-        self._savepoints += 1
-        return f"covenant_session_{self._savepoints}"
-
-    async def give_back(self, is_clean: bool) -> None:
-        if self.driver.is_async:
-            await greenlet_spawn(self.router.take_back, is_clean)
-        else:
-            self.router.take_back(is_clean)
-
-
 @dataclass(frozen=True)
 class _Written(Holder):
     router: Router
@@ -88,37 +74,9 @@ class _Written(Holder):
         return self.router.has_written()
 
 
-def began_earlier(what: str) -> Misuse:
-    """The error for work that a transaction can neither take over nor leave behind."""
-    way_out = "commit or roll it back before the block, or begin the block earlier"
-    return Misuse("BEGAN_EARLIER", f"{what} has changes, locks or a snapshot from before this block; {way_out}")
-
-
-def in_other_block(what: str) -> Misuse:
-    """The error for a use that could be meant for either of two transactions."""
-    return Misuse("OTHER_TRANSACTION", f"{what} has joined a transaction that is not the current one; use a new one here")
-
-
 def is_elsewhere(core: Core) -> bool:
     """Whether the calling code has said that it works outside a transaction, or in another one."""
     return bool((entry := enclosing()) and entry.state is not core.state and (entry.is_open() or not entry.state))
-
-
-def as_driver_error(error: BaseException, lease: Lease | None, dbapi: Any) -> Exception | None:
-    """What the driver would have raised without Covenant, if the database has refused a begin or a commit."""
-    if not (isinstance(error, Aborted) and error.code in ("DATABASE_ERROR", "DATABASE_UNREACHABLE", "CONFLICT")):
-        return None
-    for cause in causes_of(error):
-        if isinstance(lease, Lent) and hasattr(lease.pooled.dbapi_connection, "_handle_exception"):
-            try:
-                # The adapter for asyncpg has exception classes of its own.
-                lease.pooled.dbapi_connection._handle_exception(cause)
-            except Exception as translated:
-                cause = translated
-        if isinstance(cause, dbapi.Error):
-            found: Exception = marked(cause, error.reason)
-            return found
-    return None
 
 
 class Router:
@@ -251,9 +209,38 @@ class Router:
 
     def has_written(self) -> bool:
         """Whether it has changes that neither `commit()` nor `rollback()` has ended."""
-        return any(not scope.is_dropped() for scope in self._written) if self._joined() else self._trace is Trace.WRITES
+        if (self._user and self._user.direct) or not self._joined():
+            return self._trace is Trace.WRITES
+        return any(not scope.is_dropped() for scope in self._written)
+
+    def begin_direct(self) -> Direct | None:
+        """A transaction without a branch, if its own connection to PostgreSQL is ready for one."""
+        if self._own is None or self._trace or self._is_lent or self._is_closed or self._is_adopted or self.is_autocommit():
+            return None
+        lease = Lent(self, self._own)
+        if not isinstance(lease.driver, PostgresDriver) or lease.driver.status() is not Status.IDLE:
+            return None
+        self._core = self._branch = None
+        return Direct(lease, lease.driver)
+
+    def direct_for(self, query: Query) -> Direct | None:
+        """As `route` and `note`, for a query that may need no branch."""
+        if direct := self._user.direct_for(self) if self._user else None:
+            self._trace = max(self._trace, query.trace)
+        return direct
+
+    def grow(self) -> Branch | None:
+        """As `User.grow`."""
+        return self._user.grow() if self._user else None
+
+    def lend_begun(self, core: Core, branch: Branch) -> None:
+        """Its transaction without a branch has become one."""
+        self._core, self._branch, self._is_lent, self._writes = core, branch, True, 0
+        self._written = {core.state.root} if self._trace is Trace.WRITES else set()
 
     def _joined(self) -> Core | None:
+        if self._user and self._user.direct:
+            self._user.grow()
         return self._core if self._core and not self._core.state.has_ended else None
 
     def _is_in_block(self) -> bool:
@@ -460,7 +447,7 @@ class Router:
         """Its session has committed in a block."""
         self._written.clear()
 
-    def forget_trace(self, core: Core) -> None:
+    def forget_trace(self, core: Core | None) -> None:
         """Its session's own transaction has ended, perhaps without it."""
         if self._core is core:
             self._trace = Trace.NOTHING
@@ -502,11 +489,3 @@ class Router:
         self._is_closed |= not soft
         if self._own is not None and (soft or not self._is_lent):
             self._own.invalidate(e, soft)
-
-
-def fail_discarded(core: Core, scope: Scope) -> None:
-    """Fails the transaction or the child in which a session or a connection has dropped changes."""
-    if not scope.is_dropped():
-        why = "a session or a connection was rolled back or closed with changes, which cannot be undone alone"
-        way_out = "call its commit() to keep them, or make them in begin_nested() or tx.nested() to undo them"
-        core.state.fail_child(Aborted("ROLLED_BACK", f"{why}; {way_out}"), scope._heir())

@@ -13,8 +13,9 @@ from .._core.locked import may_lock_tables
 from .._core.mysql import MysqlBranch
 from .._core.statements import implicit_commit_in
 from ..errors import causes_of
+from ._direct import Direct
 from ._engines import scope_in, wait
-from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, SAVEPOINT, Trace, trace_of
+from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, SAVEPOINT, Query, Trace, query_in, trace_of
 
 _BEFORE_A_STATEMENT = {"description": None, "rowcount": -1}
 _OTHER_STATEMENTS = frozenset(("executemany", "callproc", "stream", "copy", "copy_expert", "copy_from", "copy_to"))
@@ -26,6 +27,10 @@ class Routing(Protocol):
     dialect: Any
 
     def route(self, statement: object) -> tuple[Any, Branch | None]: ...
+
+    def direct_for(self, query: Query) -> Direct | None: ...
+
+    def grow(self) -> Branch | None: ...
 
     def note(self, trace: Trace, branch: Branch | None) -> None: ...
 
@@ -41,19 +46,22 @@ class Cursor:
 
     _router: Routing
     _making: tuple[tuple[Any, ...], dict[str, Any]]
+    _attributes: dict[str, object]
     _real: Any = None
     _pooled: Any = None
 
     def __init__(self, router: Routing, arguments: tuple[Any, ...], named: dict[str, Any]) -> None:
-        vars(self).update(_router=router, _making=(arguments, named))
+        vars(self).update(_router=router, _making=(arguments, named), _attributes={})
 
     def _on(self, pooled: Any) -> Any:
         if pooled is not self._pooled:
             arguments, named = self._making
-            if self._router.is_shared():
+            if (arguments or named) and self._router.is_shared():
                 arguments = tuple(one for one in arguments if getattr(one, "__name__", "") != "SSCursor")
                 named = {name: value for name, value in named.items() if name != "server_side"}
             vars(self).update(_real=pooled.cursor(*arguments, **named), _pooled=pooled)
+            for name, value in self._attributes.items():
+                setattr(self._real, name, value)
         return self._real
 
     def execute(self, statement: Any, *arguments: Any, **named: Any) -> Any:
@@ -65,6 +73,19 @@ class Cursor:
     def _send(self, method: str, *arguments: Any, **named: Any) -> Any:
         is_text = arguments and method not in ("callproc", "copy_from", "copy_to")
         statement = arguments[0] if is_text else named.get("query", named.get("statement", named.get("sql", "")))
+        is_query = self._router.dialect.name == "postgresql" and method in ("execute", "executemany")
+        if is_query and (query := query_in(statement)) and (direct := self._router.direct_for(query)):
+            try:
+                if not direct.has_run:
+                    direct.driver.let_begin()
+                result = getattr(real := self._on(direct.lease.pooled), method)(*arguments, **named)
+            except BaseException as error:
+                if grown := self._router.grow():
+                    _learn(grown, error, method == "executemany")
+                    grown.saw_error(error)
+                raise
+            direct.has_run, direct.has_written = True, direct.has_written or query.changes_rows
+            return self if result is real else result
         is_mysql = self._router.dialect.name in MYSQL
         if is_mysql and self._router.is_in_sessions_own() and implicit_commit_in(statement):
             pooled, branch = self._router.route("SELECT")
@@ -98,7 +119,11 @@ class Cursor:
         return partial(self._send, name) if name in _OTHER_STATEMENTS else getattr(self._made(), name)
 
     def __setattr__(self, name: str, value: object) -> None:
-        setattr(self._made(), name, value)
+        # SQLAlchemy sets one before each statement of asyncpg, which must not begin a branch.
+        if self._real is None and name.startswith("_"):
+            self._attributes[name] = value
+        else:
+            setattr(self._made(), name, value)
 
     def __iter__(self) -> Iterator[Any]:
         yield from self._made()
@@ -113,6 +138,15 @@ class Cursor:
         self.close()
 
 
+def _learn(branch: Branch, error: BaseException, is_batch: bool) -> None:
+    # SQLAlchemy's adapter for asyncpg wraps the driver's errors.
+    cause = next(filter(branch.is_driver_error, causes_of(error)), error)
+    if cause is not error:
+        branch.saw_error(cause)
+    if is_batch:
+        branch.batch_failed(cause)
+
+
 @contextmanager
 def _in_branch(branch: Branch, statement: object, is_batch: bool) -> Iterator[None]:
     branch.state.check()
@@ -124,12 +158,7 @@ def _in_branch(branch: Branch, statement: object, is_batch: bool) -> Iterator[No
             try:
                 yield
             except BaseException as error:
-                # SQLAlchemy's adapter for asyncpg wraps the driver's errors.
-                cause = next(filter(branch.is_driver_error, causes_of(error)), error)
-                if cause is not error:
-                    branch.saw_error(cause)
-                if is_batch:
-                    branch.batch_failed(cause)
+                _learn(branch, error, is_batch)
                 raise
     except Exception:
         if branch.is_async:

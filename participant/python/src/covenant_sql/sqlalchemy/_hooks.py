@@ -26,10 +26,11 @@ from .._patches import around
 from ..errors import Misuse, causes_of
 from ._connections import Router
 from ._engines import GIVEN, EngineSource, Given, name_in
+from ._errors import refused_commit
 from ._explicit import open_session
 from ._members import MARK, WROTE_ELSEWHERE, dialects_of, has_one_bind
 from ._requests import note_commit, postpone_close
-from ._sessions import Part, known_part, part_of, refused_commit
+from ._sessions import Part, known_part, part_of
 from ._statements import Trace, trace_of
 from ._twophase import IS_REPLACED, replace_phases
 
@@ -108,9 +109,15 @@ def _note_write(connection: Connection, _cursor: object, statement: str, *_: obj
         vars(connection)[WROTE_ELSEWHERE] = True
 
 
+def _root_of(transaction: SessionTransaction) -> SessionTransaction:
+    return _root_of(transaction._parent) if transaction._parent else transaction
+
+
 @around(SessionTransaction, "_connection_for_bind", why="after_begin comes when the pool has been asked already")
 def _connection_for_bind(method: Any, transaction: SessionTransaction, bind: Any, options: Any) -> Any:
     session, dialect = transaction.session, bind.dialect
+    if (part := known_part(session)) and part.direct and bind in _root_of(transaction)._connections and not enclosing():
+        return method(transaction, bind, options)
     part = part_of(session) if dialect in GIVEN else known_part(session)
     if part and dialect in GIVEN:
         part.touch(dialect)
@@ -197,7 +204,7 @@ def _commit(method: Any, transaction: SessionTransaction, _to_root: bool = False
     if state and state.outcome in (ROLLED_BACK, UNKNOWN) and not state.is_called:
         # This thread or task has outlived a block that took the session's work with it. A service has said so already.
         state.check()
-    if part and part.member and transaction in part.member.children and not (_to_root and part.joined):
+    if part and not part.direct and part.member and transaction in part.member.children and not (_to_root and part.joined):
         raise part.member.core.state.fail(refused_commit("commit() around an open nested transaction"))
     if part and part.joined and (transaction is session.get_transaction() or transaction in part.joined.children):
         part.touch_joined()

@@ -24,8 +24,9 @@ from .._core.lifecycle import MAX_FLUSHES, Core, endless_flush
 from .._core.scope import Scope
 from .._core.state import COMMITTED, ROLLED_BACK, UNKNOWN, Member
 from ..errors import Aborted, Misuse
-from ._connections import Router, fail_discarded
+from ._connections import Router
 from ._engines import name_in, scope_in
+from ._errors import fail_discarded
 from ._listeners import Commits
 
 MARK = "_covenant_mark"

@@ -2,33 +2,33 @@
 
 from __future__ import annotations
 
-import asyncio
-import threading
 import weakref
-from contextlib import suppress
 from typing import Any
 
 from sqlalchemy.engine import Connection, Dialect
-from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.orm.session import SessionTransactionState
 
-from covenant_client.waiting import ASYNCIO, BLOCKING, block
+from covenant_client.waiting import Waiter
 
-from .._core.current import is_outside_on_purpose
+from .._core.current import enclosing, is_outside_on_purpose
 from .._core.lifecycle import Core
+from .._core.postgres import PostgresBranch
 from .._core.recording import ACTIVE
 from .._core.scope import Scope
 from .._core.state import ROLLED_BACK
+from .._drivers import Commit, Status
 from .._fastapi.requests import Holder, note_unfinished
 from ..errors import Aborted, Error, Misuse, marked
-from ._connections import Router, as_driver_error, began_earlier, in_other_block, is_elsewhere
+from ._connections import Router, is_elsewhere
+from ._direct import Direct
 from ._engines import GIVEN, current_core, name_in, scope_in, wait
-from ._members import Joined, SessionMember, has_changes, has_one_bind, is_unfinished, mark_prepared, routers_of
+from ._errors import as_driver_error, as_sqlalchemy_error, began_earlier, in_other_block, refused_commit
+from ._forgotten import if_forgotten
+from ._members import Joined, SessionMember, call, has_changes, has_one_bind, is_unfinished, mark_prepared, routers_of
 from ._statements import MYSQL, Trace, ending_of, is_definition, trace_of
 
 _PART, _SESSION = "_covenant_part", "_covenant_session"
-_forgotten: set[asyncio.Task[None]] = set()
 
 
 def known_part(session: Session) -> Part | None:
@@ -48,8 +48,9 @@ class Part(Holder):
     def __init__(self, session: Session) -> None:
         self._session = weakref.ref(session)
         self.joined: Joined | None = None
-        self.own: SessionMember | None = None
-        """Its own transaction. After the session has joined a block, that has only read, and is about to end."""
+        self._own: SessionMember | None = None
+        self.direct: Direct | None = None
+        """Its own transaction, while that needs no core."""
         self.handle: Any = None
         """The application's handle for its own transaction."""
         self.is_explicit = False
@@ -65,6 +66,16 @@ class Part(Holder):
         self._dialect: Dialect | None = None
         self._broken: Error | None = None
         self._finalizer: weakref.finalize[Any, Any] | None = None
+
+    @property
+    def own(self) -> SessionMember | None:
+        """Its own transaction. After the session has joined a block, that has only read, and is about to end.
+
+        Asking gives a direct transaction its core, so only the code that asks for `direct` must know about those.
+        """
+        if self.direct:
+            self.grow()
+        return self._own
 
     @property
     def member(self) -> SessionMember | None:
@@ -112,7 +123,7 @@ class Part(Holder):
         if not (manager := GIVEN[dialect].manager):
             return False
         has_several = len(manager._setup.sources) > 1 and not has_one_bind(self._get_session())
-        return has_several or self.was_asked_for or bool(self.own and self.own.core.state.is_global)
+        return has_several or self.was_asked_for or bool(self._own and self._own.core.state.is_global)
 
     def replaces_phases(self, dialect: Dialect) -> bool:
         """Decides who runs the phases of `twophase=True`, before the session begins on a connection."""
@@ -141,18 +152,18 @@ class Part(Holder):
 
     def unbind(self) -> None:
         """The session's outermost transaction has been closed."""
-        for connection, router in list(self._adopted.items()):
+        while self._adopted:
+            connection, router = self._adopted.popitem()
             router.adopt(None)
             del vars(connection)[_SESSION]
-        self._adopted.clear()
         self._apart.clear()
         self._has_own_phases = self.was_asked_for = False
 
     def _has_extras(self) -> bool:
         """Whether its own transaction has more than SQL."""
-        if not self.own:
+        if not self._own:
             return False
-        core = self.own.core
+        core = self._own.core
         return bool(core.has_key or core._work.events or core._work.operations or core._work.numbers or core.open_calls)
 
     def _join(self, core: Core, is_async: bool) -> None:
@@ -190,6 +201,58 @@ class Part(Holder):
 
     def owns(self, core: Core) -> bool:
         return bool(self.own and self.own.core is core)
+
+    def direct_for(self, router: Router) -> Direct | None:
+        if enclosing():
+            return None
+        if direct := self.direct:
+            return direct if direct.router is router and direct.is_sound() and self._session() else None
+        if self._own or self.joined or self._broken or self._apart or self._has_own_phases or ACTIVE:
+            return None
+        if GIVEN[router.dialect].manager and (session := self._session()) and (direct := router.begin_direct()):
+            self.direct, self._finalizer = direct, if_forgotten(session, self.is_async, self._forget_direct)
+            note_unfinished(self)
+        return self.direct
+
+    async def _forget_direct(self, io: Waiter) -> None:
+        direct, self.direct = self.direct, None
+        if direct:
+            await call(self.is_async, io, direct.roll_back)
+
+    def _take_direct(self) -> Direct | None:
+        if not (self.direct and self._finalizer and self._finalizer.detach()):
+            # If the session is gone, its transaction is being rolled back.
+            return None
+        direct, self.direct = self.direct, None
+        return direct
+
+    def grow(self) -> PostgresBranch | None:
+        return self._branch_of(direct) if (direct := self._take_direct()) else None
+
+    def _branch_of(self, direct: Direct) -> PostgresBranch | None:
+        router = direct.router
+        if not direct.has_run and direct.driver.status() is Status.IDLE:
+            # The driver has refused the first query before it began.
+            router.forget_trace(None)
+            return None
+        core = self.begin_own(GIVEN[router.dialect].manager, direct.driver.is_async)
+        branch = core.adopt(str(name_in(core, router.dialect)), direct.lease, direct.began_at, direct.has_written)
+        router.lend_begun(core, branch)
+        return branch
+
+    def _commit_direct(self, root: SessionTransaction) -> bool:
+        """Returns whether it has committed. Otherwise the transaction needs its core, to commit or to say what happened."""
+        # A connection has two entries: one for itself, and one for its engine.
+        is_alone = len(root._connections) == 2 and not self._apart
+        if not (is_alone and self.direct and self.direct.is_sound() and (direct := self._take_direct())):
+            return False
+        if (answer := wait(direct.driver.is_async, direct.commit)) is Commit.DONE:
+            direct.router.forget_trace(None)
+        elif branch := self._branch_of(direct):
+            branch.answer = answer
+            if not isinstance(answer, Commit | Exception):
+                branch.cut()
+        return answer is Commit.DONE
 
     def core_for(self, router: Router, statement: object) -> Core | None:
         dialect = router.dialect
@@ -264,17 +327,17 @@ class Part(Holder):
     def _has_written(self) -> bool:
         return self._has_extras() or any(router.has_written() for router in routers_of(self._get_session()))
 
-    def begin_own(self, covenant: Any, is_async: bool, **options: Any) -> None:
+    def begin_own(self, covenant: Any, is_async: bool, **options: Any) -> Core:
         """Begins the transaction that the session's `commit()` ends. Without a key it sends nothing."""
         session, handle = self._get_session(), covenant.transaction(**options)
         session._autobegin_t()
         wait(is_async and options.get("key") is not None, handle._core.begin)
-        self.handle, self.own = handle, SessionMember(session, handle._core, is_async)
-        handle._core.members.append(self.own)
-        loop = asyncio.get_running_loop() if is_async else None
-        self._finalizer = weakref.finalize(session, _roll_back_forgotten, handle._core, loop)
-        self._finalizer.atexit = False
+        core: Core = handle._core
+        self.handle, self._own = handle, SessionMember(session, core, is_async)
+        core.members.append(self._own)
+        self._finalizer = if_forgotten(session, is_async, core.roll_back)
         note_unfinished(self)
+        return core
 
     def make_way(self) -> None:
         """Ends the session's reads, so that a transaction with a key or other options can begin."""
@@ -300,7 +363,7 @@ class Part(Holder):
         try:
             wait(own.is_async, lambda io: core.end(io, None) if keep else core.roll_back(io))
         finally:
-            self.own = self.handle = None
+            self._own = self.handle = None
             for router in routers:
                 router.forget_trace(core)
             if self._finalizer:
@@ -333,6 +396,9 @@ class Part(Holder):
     def transaction_closed(self) -> None:
         """The session's outermost transaction is about to be closed."""
         self._broken = None
+        if self.direct and self.direct.driver.status() is not Status.BUSY and (direct := self._take_direct()):
+            direct.router.forget_trace(None)
+            direct.roll_back()
         self.end_own(keep=False)
 
     def _after_part(self, error: Misuse) -> Misuse:
@@ -354,6 +420,9 @@ class Part(Holder):
 
     def commit_own(self, root: SessionTransaction) -> None:
         """Commits the databases, after the session's last flush. If that fails, the session needs a `rollback()`."""
+        if self._commit_direct(root):
+            mark_prepared(root)
+            return
         own, session = self.own, root.session
         refusal = self._broken or self._split()
         if not (own or refusal):
@@ -373,7 +442,7 @@ class Part(Holder):
                 raise
             root._state = SessionTransactionState.ACTIVE
             root._begin().rollback(_capture_exception=True)
-            raise _as_sqlalchemy_error(error, leases, dialects)  # noqa: B904
+            raise as_sqlalchemy_error(error, leases, dialects)  # noqa: B904
         mark_prepared(root)
 
 
@@ -390,35 +459,3 @@ def _check_turn(core: Core) -> Scope:
         why = "a session was used while another thread or task has a nested transaction open, which could undo that"
         raise core.state.fail(Misuse("CHILD_OPEN", f"{why}; wait for its end"))
     return scope
-
-
-def refused_commit(what: str) -> Misuse:
-    """The error for a commit through what `tx.session()` gave."""
-    return Misuse(
-        "ENDED_BY_APPLICATION", f"the application called {what}; remove that, because the end of the block commits"
-    )
-
-
-def _as_sqlalchemy_error(error: BaseException, leases: list[Any], dialects: list[Dialect]) -> BaseException:
-    """What SQLAlchemy raises when a database refuses a commit, such as `IntegrityError` for a deferred constraint."""
-    for dialect in dialects:
-        for lease in leases:
-            if isinstance(error, Error) and (cause := as_driver_error(error, lease, dialect.loaded_dbapi)):
-                wrapped = DBAPIError.instance(None, None, cause, dialect.loaded_dbapi.Error, dialect=dialect)
-                wrapped.__cause__ = cause
-                return marked(wrapped, error.reason)
-    return error
-
-
-def _roll_back_forgotten(core: Core, loop: asyncio.AbstractEventLoop | None) -> None:
-    """The garbage collector calls this at any place, so it only starts the work."""
-
-    def start() -> None:
-        _forgotten.add(task := asyncio.create_task(core.roll_back(ASYNCIO)))
-        task.add_done_callback(_forgotten.discard)
-
-    with suppress(RuntimeError):
-        if loop:
-            loop.call_soon_threadsafe(start)
-        else:
-            threading.Thread(target=lambda: block(core.roll_back(BLOCKING)), daemon=True).start()

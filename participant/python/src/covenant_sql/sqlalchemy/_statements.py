@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import re
 from enum import IntEnum
+from functools import lru_cache
+from typing import NamedTuple
 
-from .._core.statements import implicit_commit_in
+from .._core.postgres import QUERIES
+from .._core.statements import first_word, implicit_commit_in
 
 _FIRST_WORD = re.compile(r"(?:[\s(]|/\*(?!M?!)[^*]*\*/|--[^\n]*\n)*(\w*)")
 _READS = ("SELECT", "SHOW", "DESCRIBE", "VALUES", "PRAGMA", "WITH", "EXPLAIN")
@@ -17,6 +20,7 @@ _WRITES = re.compile(r"\b(?:INSERT|UPDATE|DELETE|MERGE|INTO|pg_notify)\b|;\s*\S"
 _DEFINES = ("CREATE", "ALTER", "DROP", "TRUNCATE", "RENAME", "ANALYZE", "OPTIMIZE")
 _BEGIN = re.compile(r"\s*(?:BEGIN|START)\b(?!\s+NOT\b)", re.IGNORECASE)
 _ENDING = re.compile(r"\s*(?:COMMIT|END|ROLLBACK)\s*;?\s*", re.IGNORECASE)
+_MAX_CACHED_CHARACTERS = 8192
 
 MYSQL = ("mysql", "mariadb")
 MAY_HAVE_TABLE_LOCKS = "covenant_may_have_table_locks"
@@ -44,6 +48,29 @@ def trace_of(statement: object) -> Trace:
     if _WRITES.search(rest):
         return Trace.WRITES
     return Trace.LOCKS if locks or first in _HOLDS else Trace.READS
+
+
+class Query(NamedTuple):
+    """A single statement for PostgreSQL that takes the snapshot, and can end neither a transaction nor a savepoint."""
+
+    trace: Trace
+    changes_rows: bool
+
+
+def _query_in(text: str) -> Query | None:
+    if ";" in text or (word := first_word(text)) not in QUERIES:
+        return None
+    return Query(trace_of(text), word in ("INSERT", "UPDATE", "DELETE"))
+
+
+_known_query_in = lru_cache(512)(_query_in)
+
+
+def query_in(statement: object) -> Query | None:
+    """What is known about a statement, if it is such a query."""
+    if not isinstance(statement, str):
+        return None
+    return _known_query_in(statement) if len(statement) <= _MAX_CACHED_CHARACTERS else _query_in(statement)
 
 
 def is_definition(statement: object) -> bool:

@@ -1,0 +1,51 @@
+"""Runs a session's transaction without a core or a branch, while it is only queries on one connection to PostgreSQL.
+
+Most transactions stay so. At anything else, such as a second database, a savepoint or an error, `Part.grow` makes a branch
+of the open transaction. So every rule about failures is still the branch's.
+"""
+
+from __future__ import annotations
+
+import time
+
+from covenant_client.waiting import Waiter
+
+from .._drivers import Commit, PostgresDriver, Status
+from ._engines import wait
+from ._lent import Lent
+
+
+class Direct:
+    """A transaction that the driver itself begins with its first query."""
+
+    has_run = has_written = False
+    """Whether any of its queries has succeeded, and whether one of those changes rows."""
+
+    def __init__(self, lease: Lent, driver: PostgresDriver) -> None:
+        self.lease, self.router, self.driver, self.began_at = lease, lease.router, driver, time.monotonic()
+
+    def is_sound(self) -> bool:
+        """Whether it has neither failed nor ended, and nothing is running in it."""
+        return self.driver.status() is Status.IN_TRANSACTION
+
+    async def commit(self, _: Waiter) -> Commit | BaseException:
+        """Returns what the database has answered, or what the driver has raised."""
+        try:
+            self.driver.adopt()
+            if (answer := await self.driver.commit("")) is Commit.DONE:
+                self.driver.unhook()
+                await self.driver.restore()
+        except BaseException as error:
+            return error
+        return answer
+
+    def roll_back(self) -> None:
+        """If that fails, it closes the connection, which has the same effect."""
+        try:
+            wait(self.driver.is_async, lambda _: self.driver.restore())
+            self.lease.pooled.rollback()
+        except BaseException as error:
+            self.driver.discard()
+            self.router.take_back(is_clean=False)
+            if not isinstance(error, Exception):
+                raise
