@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import os
 import time
 from contextlib import nullcontext
 
+import httpx
 import pytest
+from fastapi import Depends, FastAPI
 from sqlalchemy import create_engine, exc, select, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
@@ -254,3 +257,76 @@ def test_a_statement_that_would_end_it_is_refused(shop):
 
     shop.run(test)
     assert items() == [[], []]
+
+
+def test_a_streamed_first_query_keeps_its_locks(shop):
+    def test(session):
+        for order in session.scalars(select(Order).with_for_update().execution_options(yield_per=1)):
+            write(session, order.id + 10)
+            assert not sql("orders", f"SELECT id FROM item WHERE id = {order.id} FOR UPDATE SKIP LOCKED")
+        session.commit()
+
+    sql("orders", "INSERT INTO item (id) VALUES (1), (2)")
+    shop.run(test)
+    assert items() == [[1, 2, 11, 12], []]
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+@pytest.mark.parametrize("in_child", ["close", "commit"])
+@pytest.mark.filterwarnings("ignore:This process")
+def test_a_forked_process_cannot_end_it(driver, in_child):
+    def test(session):
+        write(session)
+        if not (child := os.fork()):
+            try:
+                getattr(session, in_child)()
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        session.commit() if in_child == "close" else session.rollback()
+
+    Shop(driver).run(test)
+    assert items() == [[1] if in_child == "close" else [], []]
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_nor_can_a_cursors_connection(driver):
+    def test(session):
+        cursor = session.connection(**IN_ORDERS).connection.cursor()
+        cursor.execute("INSERT INTO item (id) VALUES (1)")
+        with pytest.raises(Exception, match=r"ENDED_BY_APPLICATION|two-phase"):
+            cursor.connection.commit()
+
+    Shop(driver).run(test)
+    assert items() == [[], []]
+
+
+def test_a_savepoint_undoes_a_failure_on_the_drivers_connection(shop):
+    def test(session):
+        write(session)
+        with pytest.raises(Exception, match="duplicate key"), session.begin_nested():
+            raw, again = session.connection(**IN_ORDERS).connection.driver_connection, "INSERT INTO item (id) VALUES (1)"
+            await_only(raw.execute(again)) if shop.is_async else raw.cursor().execute(again)
+        write(session, 2)
+        session.commit()
+
+    shop.run(test)
+    assert items() == [[1, 2], []]
+
+
+def test_a_session_that_began_before_its_dependency_commits_before_the_response(seat):
+    def test(session):
+        def dependency():
+            yield session
+            session.commit()
+
+        def handler(_=Depends(dependency)):  # noqa: B008
+            seat(session, 1)
+            seat(session, 1)
+
+        (app := FastAPI()).post("/")(handler)
+        session.scalars(select(Order)).all()
+        client = httpx.AsyncClient(transport=httpx.ASGITransport(app, raise_app_exceptions=False))
+        assert asyncio.run(client.post("http://shop/")).status_code == 500
+
+    Shop("psycopg").run(test)

@@ -138,11 +138,18 @@ class PostgresBranch(Branch):
             await self._check_mark()
 
     async def _check_mark(self) -> None:
-        if self._has_mark and self._is_exposed and self.driver.status() is Status.IN_TRANSACTION:
+        if not (self._has_mark and self._is_exposed and self.driver.status() is Status.IN_TRANSACTION):
+            return
+        try:
             with self._own():
                 (shown,) = await self.driver.show(["covenant.branch"])
-            if as_text(shown) != "open":
-                raise self.state.fail(self.ended_by_application())
+        except Error as error:
+            # asyncpg does not tell of an unseen failure, which the application may be about to roll back.
+            if self._state_of(error) == _IN_FAILED_TRANSACTION:
+                return
+            raise
+        if as_text(shown) != "open":
+            raise self.state.fail(self.ended_by_application())
 
     def saw_rollback(self) -> None:
         self._has_mark &= not self._is_mark_late

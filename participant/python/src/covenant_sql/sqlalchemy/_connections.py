@@ -392,7 +392,7 @@ class Router:
 
     def is_shared(self) -> bool:
         """Whether a statement of another connection would end an unbuffered result of this one."""
-        return self._is_in_block() and self.dialect.name in MYSQL
+        return self.dialect.name in MYSQL and self._is_in_block()
 
     def _exposed(self) -> Any:
         """The connection for code whose statements cannot be seen."""

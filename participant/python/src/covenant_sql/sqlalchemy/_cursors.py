@@ -56,7 +56,7 @@ class Cursor:
     def _on(self, pooled: Any) -> Any:
         if pooled is not self._pooled:
             arguments, named = self._making
-            if (arguments or named) and self._router.is_shared():
+            if self._router.is_shared():
                 arguments = tuple(one for one in arguments if getattr(one, "__name__", "") != "SSCursor")
                 named = {name: value for name, value in named.items() if name != "server_side"}
             vars(self).update(_real=pooled.cursor(*arguments, **named), _pooled=pooled)
@@ -116,6 +116,9 @@ class Cursor:
     def __getattr__(self, name: str) -> Any:
         if self._real is None and name in _BEFORE_A_STATEMENT:
             return _BEFORE_A_STATEMENT[name]
+        # A branch guards the connection's commit(). psycopg2 refuses that by itself, and SQLAlchemy always asks it for this.
+        if name == "connection" and self._router.dialect.driver != "psycopg2":
+            self._router.grow()
         return partial(self._send, name) if name in _OTHER_STATEMENTS else getattr(self._made(), name)
 
     def __setattr__(self, name: str, value: object) -> None:

@@ -6,6 +6,7 @@ of the open transaction. So every rule about failures is still the branch's.
 
 from __future__ import annotations
 
+import os
 import time
 
 from covenant_client.waiting import Waiter
@@ -23,10 +24,11 @@ class Direct:
 
     def __init__(self, lease: Lent, driver: PostgresDriver) -> None:
         self.lease, self.router, self.driver, self.began_at = lease, lease.router, driver, time.monotonic()
+        self.process = os.getpid()
 
     def is_sound(self) -> bool:
-        """Whether it has neither failed nor ended, and nothing is running in it."""
-        return self.driver.status() is Status.IN_TRANSACTION
+        """Whether it has neither failed nor ended, nothing is running in it, and this is no forked process."""
+        return self.process == os.getpid() and self.driver.status() is Status.IN_TRANSACTION
 
     async def commit(self, _: Waiter) -> Commit | BaseException:
         """Returns what the database has answered, or what the driver has raised."""
@@ -41,6 +43,8 @@ class Direct:
 
     def roll_back(self) -> None:
         """If that fails, it closes the connection, which has the same effect."""
+        if self.process != os.getpid():
+            return
         try:
             wait(self.driver.is_async, lambda _: self.driver.restore())
             self.lease.pooled.rollback()

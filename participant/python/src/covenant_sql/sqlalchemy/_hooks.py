@@ -21,7 +21,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from .._core.current import enclosing
 from .._core.state import ROLLED_BACK, UNKNOWN, log
-from .._fastapi.requests import REQUEST
+from .._fastapi.requests import REQUEST, note_unfinished
 from .._patches import around
 from ..errors import Misuse, causes_of
 from ._connections import Router
@@ -117,6 +117,7 @@ def _root_of(transaction: SessionTransaction) -> SessionTransaction:
 def _connection_for_bind(method: Any, transaction: SessionTransaction, bind: Any, options: Any) -> Any:
     session, dialect = transaction.session, bind.dialect
     if (part := known_part(session)) and part.direct and bind in _root_of(transaction)._connections and not enclosing():
+        note_unfinished(part)
         return method(transaction, bind, options)
     part = part_of(session) if dialect in GIVEN else known_part(session)
     if part and dialect in GIVEN:

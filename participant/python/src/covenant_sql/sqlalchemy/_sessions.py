@@ -237,6 +237,7 @@ class Part(Holder):
             return None
         core = self.begin_own(GIVEN[router.dialect].manager, direct.driver.is_async)
         branch = core.adopt(str(name_in(core, router.dialect)), direct.lease, direct.began_at, direct.has_written)
+        core.state.process = direct.process
         router.lend_begun(core, branch)
         return branch
 
@@ -396,7 +397,7 @@ class Part(Holder):
     def transaction_closed(self) -> None:
         """The session's outermost transaction is about to be closed."""
         self._broken = None
-        if self.direct and self.direct.driver.status() is not Status.BUSY and (direct := self._take_direct()):
+        if self.direct and self.direct.is_sound() and (direct := self._take_direct()):
             direct.router.forget_trace(None)
             direct.roll_back()
         self.end_own(keep=False)
