@@ -27,8 +27,8 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   final CovenantDataSource source;
   final String name;
 
-  /** Those of the root are marked, because every commit includes them. */
-  final String number;
+  /** It is drawn at its first use, because a single-database transaction needs none. */
+  private String number;
 
   /** The identity of the agent's database. It is null until the transaction is global. */
   volatile String identity;
@@ -73,7 +73,6 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     this.state = core.state;
     this.source = source;
     this.name = source.name();
-    this.number = core.child == null ? "ffffff" + Global.randomHex(6) : Global.randomHex(12);
     this.lease = lease;
   }
 
@@ -172,8 +171,16 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     return lease.connection;
   }
 
+  /** Those of the root are marked, because every commit includes them. */
+  synchronized String number() {
+    if (number == null) {
+      number = core.child == null ? "ffffff" + Global.randomHex(6) : Global.randomHex(12);
+    }
+    return number;
+  }
+
   XaId xaId() {
-    return core.whole().xaId(source.tag, number);
+    return core.whole().xaId(source.tag, number());
   }
 
   void followDeadline() {

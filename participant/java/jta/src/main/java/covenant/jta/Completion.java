@@ -185,7 +185,7 @@ final class Completion {
         branch.giveBack(false);
       }
       if (branch.mayBePrepared) {
-        own.put(branch.name, branch.number);
+        own.put(branch.name, branch.number());
       }
     }
     return own;

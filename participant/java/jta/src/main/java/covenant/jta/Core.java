@@ -326,7 +326,11 @@ final class Core {
           "CALL_OPEN",
           "a call to another service is still open; wait for its response before the commit");
     }
-    if (opening.isLocked() || branches.stream().anyMatch(Branch::isBusy)) {
+    boolean isBusy = opening.isLocked();
+    for (Branch branch : branches) {
+      isBusy |= branch.isBusy();
+    }
+    if (isBusy) {
       throw state.fail(
           "STILL_RUNNING",
           "a statement is still running in another thread; wait for it before the commit");

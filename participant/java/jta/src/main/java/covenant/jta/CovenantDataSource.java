@@ -53,7 +53,7 @@ public final class CovenantDataSource implements DataSource {
       return LocalConnection.open(this, hook);
     }
     CovenantTransaction transaction = transactions.getTransaction();
-    return Guard.connection(transaction == null ? own() : within(transaction), null);
+    return Guard.connection(transaction == null ? own() : within(transaction));
   }
 
   Handle own() throws SQLException {
@@ -75,7 +75,7 @@ public final class CovenantDataSource implements DataSource {
           "a transaction uses " + name + " with the pool's own login; call getConnection()");
     }
     try {
-      return Guard.connection(new Handle(this, pool.getConnection(user, password), true), null);
+      return Guard.connection(new Handle(this, pool.getConnection(user, password), true));
     } catch (SQLException | RuntimeException e) {
       Passwords.hide(name, pool, e);
       throw e;

@@ -79,11 +79,20 @@ final class Guard implements InvocationHandler {
   }
 
   /** Its statements name {@code front} as their connection, unless that is null. */
-  static Connection connection(Handle handle, Connection front) {
+  static Guard of(Handle handle, Connection front) {
     Connection target = handle.own != null ? handle.own : handle.tie.branch().connection();
     Guard guard = new Guard(handle, Connection.class, target, null, null);
     guard.front = front == null ? guard.proxy : front;
-    return (Connection) guard.proxy;
+    return guard;
+  }
+
+  static Connection connection(Handle handle) {
+    return (Connection) of(handle, null).proxy;
+  }
+
+  /** As a call of the proxy, without the way through it. */
+  Object call(Method method, Object[] arguments) throws Throwable {
+    return invoke(proxy, method, arguments);
   }
 
   @Override
@@ -151,8 +160,7 @@ final class Guard implements InvocationHandler {
         if (!isConnection()) {
           throw handle.refuse(current, "made this statement in another session");
         }
-        return forward(
-            connection(handle.source.within(current), (Connection) front), method, arguments);
+        return of(handle.source.within(current), (Connection) front).call(method, arguments);
       }
       tie = handle.tie;
       // Another thread may have ended the transaction just now.

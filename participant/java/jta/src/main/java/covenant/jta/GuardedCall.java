@@ -248,7 +248,7 @@ final class GuardedCall {
       }
     }
     if (name.equals("setSavepoint")
-        || (sql != null && (sends || isAdded) && SAVEPOINT.matcher(sql).find())) {
+        || (sql != null && (sends || isAdded) && maySetSavepoint(sql))) {
       branch.beforeSavepoint();
     } else if (kind == Guard.Kind.BATCH) {
       branch.checkLateMark();
@@ -256,6 +256,13 @@ final class GuardedCall {
     Object result = call(kind, sql);
     learn(kind, sql, result);
     return guard.guarded(result, method.getReturnType(), sql);
+  }
+
+  /** Searching a long text costs more than the rest of the call, and few texts need that. */
+  private boolean maySetSavepoint(String sql) {
+    boolean isOneQuery =
+        branch instanceof PostgresBranch && sql.indexOf(';') < 0 && PostgresBranch.isQuery(sql);
+    return !isOneQuery && SAVEPOINT.matcher(sql).find();
   }
 
   /** Such a call may wait for a lock on a table, as a statement does. */

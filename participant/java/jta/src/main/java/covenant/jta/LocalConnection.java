@@ -40,7 +40,7 @@ final class LocalConnection implements InvocationHandler {
   /** Both are null while there is no session. */
   private volatile Handle handle;
 
-  private volatile Connection guarded;
+  private volatile Guard guarded;
   private volatile boolean isClosed;
 
   /** The transaction in which it last made a statement. */
@@ -78,8 +78,8 @@ final class LocalConnection implements InvocationHandler {
     try {
       return switch (name) {
         case "close" -> close();
-        case "isClosed" -> isClosed || (hasOwnSession() && guarded.isClosed());
-        case "abort" -> guarded == null ? close() : Guard.forward(guarded, method, arguments);
+        case "isClosed" -> isClosed || (hasOwnSession() && ((Connection) guarded.proxy).isClosed());
+        case "abort" -> guarded == null ? close() : guarded.call(method, arguments);
         default -> isClosed ? afterClose(name) : dispatch(method, arguments);
       };
     } catch (AbortedException e) {
@@ -151,7 +151,7 @@ final class LocalConnection implements InvocationHandler {
       if (WORK.contains(name) && !handle.own.getAutoCommit()) {
         handle.lead(current);
       }
-      Object result = Guard.forward(guarded, method, arguments);
+      Object result = guarded.call(method, arguments);
       if (name.endsWith("AutoCommit") && !handle.own.getAutoCommit()) {
         handle.lead(current);
       }
@@ -176,7 +176,7 @@ final class LocalConnection implements InvocationHandler {
       sends &= name.equals("setTransactionIsolation") && begins;
     }
     if (sends) {
-      Guard.forward(guarded, method, arguments);
+      guarded.call(method, arguments);
     }
     String key = arguments.length == 2 && arguments[0] instanceof String one ? name + one : name;
     settings.put(key, new Setting(method, arguments));
@@ -207,7 +207,9 @@ final class LocalConnection implements InvocationHandler {
       take(current == null ? source.own() : source.within(current));
     }
     boolean asksSession = owner == Owner.ROOT && hasOwnSession() && name.equals("isReadOnly");
-    return Guard.forward(asksSession ? handle.own : guarded, method, arguments);
+    return asksSession
+        ? Guard.forward(handle.own, method, arguments)
+        : guarded.call(method, arguments);
   }
 
   /**
@@ -271,7 +273,7 @@ final class LocalConnection implements InvocationHandler {
 
   private void take(Handle session) throws SQLException {
     handle = session;
-    guarded = Guard.connection(session, proxy);
+    guarded = Guard.of(session, proxy);
     session.isFrameworks = owner != Owner.APPLICATION;
     try {
       for (Setting setting : settings.values()) {
@@ -289,7 +291,7 @@ final class LocalConnection implements InvocationHandler {
 
   private void repeat(Setting setting) throws SQLException {
     try {
-      Guard.forward(guarded, setting.method, setting.arguments);
+      guarded.call(setting.method, setting.arguments);
     } catch (SQLException | RuntimeException | Error e) {
       throw e;
     } catch (Throwable e) {
@@ -298,7 +300,7 @@ final class LocalConnection implements InvocationHandler {
   }
 
   private void drop() throws SQLException {
-    Connection old = guarded;
+    Handle old = handle;
     guarded = null;
     handle = null;
     if (old != null) {
@@ -310,8 +312,8 @@ final class LocalConnection implements InvocationHandler {
     CovenantTransaction current = source.transactions.getTransaction();
     boolean losesWork = !isClosed && current != null && isApart() && handle.hasUncommittedWrites();
     isClosed = true;
-    if (guarded != null) {
-      guarded.close();
+    if (handle != null) {
+      handle.close();
     }
     if (losesWork) {
       String why =

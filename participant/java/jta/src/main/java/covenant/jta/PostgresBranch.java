@@ -99,6 +99,10 @@ final class PostgresBranch extends Branch {
     }
   }
 
+  static boolean isQuery(String sql) {
+    return QUERIES.contains(new SqlText(sql, SqlText.Dialect.STANDARD).firstWord());
+  }
+
   @Override
   void startFor(String sql) {
     if (!hasQuery) {

@@ -26,7 +26,7 @@ final class Subtree {
   private long omitted;
 
   Subtree(String name) {
-    this.name = cut(name);
+    this.name = name;
   }
 
   private static String cut(String name) {
@@ -83,7 +83,10 @@ final class Subtree {
   private synchronized Tree.Builder whole() {
     return Tree.newBuilder()
         .addNodes(
-            TreeNode.newBuilder().setName(name).addAllParticipants(participants).setEvents(events))
+            TreeNode.newBuilder()
+                .setName(cut(name))
+                .addAllParticipants(participants)
+                .setEvents(events))
         .addAllNodes(below)
         .setOmitted((int) Math.min(omitted, Integer.MAX_VALUE));
   }

@@ -44,7 +44,10 @@ final class Callbacks {
 
   /** Keeps the errors of afterCommit from the caller, who would take them for a rollback. */
   static void shieldCommit() {
-    replaceWith(List.of(new Waiting(TransactionSynchronizationManager.getSynchronizations())));
+    var callbacks = TransactionSynchronizationManager.getSynchronizations();
+    if (callbacks.size() != 1 || callbacks.get(0) != RawPools.WATCH) {
+      replaceWith(List.of(new Waiting(callbacks)));
+    }
   }
 
   static void replace(TransactionSynchronization old, TransactionSynchronization next) {

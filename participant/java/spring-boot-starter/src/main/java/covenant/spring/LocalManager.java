@@ -1,5 +1,6 @@
 package covenant.spring;
 
+import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.util.Arrays;
@@ -94,9 +95,15 @@ record LocalManager(
             };
           }
           Method step = STEPS.get(method.getName());
-          return step != null && Arrays.equals(step.getParameterTypes(), method.getParameterTypes())
-              ? AopUtils.invokeJoinpointUsingReflection(ours, step, arguments)
-              : AopUtils.invokeJoinpointUsingReflection(own, method, arguments);
+          if (step == null
+              || !Arrays.equals(step.getParameterTypes(), method.getParameterTypes())) {
+            return AopUtils.invokeJoinpointUsingReflection(own, method, arguments);
+          }
+          try {
+            return step.invoke(ours, arguments);
+          } catch (InvocationTargetException e) {
+            throw e.getCause();
+          }
         };
     ((Factory) standIn).setCallbacks(new Callback[] {calls});
     return (AbstractPlatformTransactionManager) standIn;

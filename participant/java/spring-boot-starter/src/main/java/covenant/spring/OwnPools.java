@@ -196,19 +196,21 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
         (Proxies.OfPool)
             call -> {
               Object[] arguments = call.getArguments();
-              boolean isOurs =
-                  switch (call.getMethod().getName()) {
-                    case "getConnection", "createConnectionBuilder" -> true;
-                    case "unwrap", "isWrapperFor" -> arguments[0] == CovenantDataSource.class;
-                    default -> false;
-                  };
-              return isOurs
-                  ? AopUtils.invokeJoinpointUsingReflection(
-                      ours,
-                      CovenantDataSource.class.getMethod(
-                          call.getMethod().getName(), call.getMethod().getParameterTypes()),
-                      arguments)
-                  : call.proceed();
+              return switch (call.getMethod().getName()) {
+                case "getConnection" ->
+                    arguments.length == 0
+                        ? ours.getConnection()
+                        : AopUtils.invokeJoinpointUsingReflection(
+                            ours,
+                            CovenantDataSource.class.getMethod(
+                                "getConnection", call.getMethod().getParameterTypes()),
+                            arguments);
+                case "createConnectionBuilder" -> ours.createConnectionBuilder();
+                case "unwrap" -> arguments[0] == CovenantDataSource.class ? ours : call.proceed();
+                case "isWrapperFor" ->
+                    arguments[0] == CovenantDataSource.class ? true : call.proceed();
+                default -> call.proceed();
+              };
             });
   }
 }

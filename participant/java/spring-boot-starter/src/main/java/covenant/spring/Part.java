@@ -5,6 +5,7 @@ import covenant.jta.CovenantTransaction;
 import jakarta.transaction.Status;
 import java.sql.SQLException;
 import java.util.ArrayDeque;
+import java.util.ArrayList;
 import java.util.Deque;
 import java.util.List;
 import java.util.function.Predicate;
@@ -50,14 +51,21 @@ final class Part {
     this.definition = definition;
     this.transaction = transaction;
     this.isRoot = isRoot;
-    setAll(Stream.concat(Stream.of(this), all()).toList());
+    List<Part> parts = new ArrayList<>(list());
+    parts.add(0, this);
+    setAll(parts);
   }
 
   /** Those of the thread, from the innermost one outwards. */
   static Stream<Part> all() {
+    return list().stream();
+  }
+
+  /** As {@link #all}, for what runs in every transaction, where a stream costs too much. */
+  static List<Part> list() {
     return TransactionSynchronizationManager.getResource(Part.class) instanceof Stack stack
-        ? stack.parts.stream()
-        : Stream.empty();
+        ? stack.parts
+        : List.of();
   }
 
   static void setAll(List<Part> parts) {
@@ -69,12 +77,15 @@ final class Part {
 
   /** The part in which a method of this manager takes part, or null if it needs a new one. */
   static Part of(LocalManager manager) {
-    Part innermost = all().findFirst().orElse(null);
-    return all()
-        .filter(part -> part.manager.resource() == manager.resource() && part.isActive())
-        .filter(part -> part.isBound() || part == innermost)
-        .findFirst()
-        .orElse(null);
+    List<Part> parts = list();
+    for (Part part : parts) {
+      if (part.manager.resource() == manager.resource()
+          && part.isActive()
+          && (part.isBound() || part == parts.get(0))) {
+        return part;
+      }
+    }
+    return null;
   }
 
   boolean isActive() {
@@ -181,7 +192,9 @@ final class Part {
 
   private void forget() {
     local = null;
-    setAll(all().filter(part -> part != this).toList());
+    List<Part> parts = new ArrayList<>(list());
+    parts.remove(this);
+    setAll(parts);
   }
 
   private static Runnable setAside(Object key) {
@@ -202,7 +215,10 @@ final class Part {
 
   /** Takes parts and their sessions off the thread. The result puts them back. */
   static Runnable suspend(Predicate<Part> isChosen) {
-    List<Part> before = all().toList();
+    List<Part> before = list();
+    if (before.isEmpty()) {
+      return () -> setAll(before);
+    }
     Deque<Runnable> resumes = new ArrayDeque<>();
     all()
         .filter(part -> part.local != null && isChosen.test(part))

@@ -94,7 +94,7 @@ final class SpringTransactions extends JtaTransactionManager {
 
     @Override
     public Runnable suspend() {
-      return RunScope.current() == null && Part.all().findAny().isEmpty()
+      return RunScope.current() == null && Part.list().isEmpty()
           ? () -> {}
           : Callbacks.suspendAll();
     }
@@ -205,7 +205,7 @@ final class SpringTransactions extends JtaTransactionManager {
                     || !part.isBound()
                     || part.definition.isReadOnly()
                     || part.manager.source() == local.source());
-    List<Part> staying = Part.all().toList();
+    List<Part> staying = Part.list();
     // The thread hook would take them for those of an application that suspends by itself.
     Part.setAll(List.of());
     Object transaction = super.doSuspend(method);
@@ -229,7 +229,8 @@ final class SpringTransactions extends JtaTransactionManager {
   /** A JDBC manager does not call beforeCommit in a transaction that is marked for rollback. */
   @Override
   protected boolean shouldCommitOnGlobalRollbackOnly() {
-    Part part = Part.all().findFirst().orElse(null);
+    List<Part> parts = Part.list();
+    Part part = parts.isEmpty() ? null : parts.get(0);
     return part == null
         || !part.isRoot
         || !part.isRollbackOnly()
