@@ -99,8 +99,10 @@ class Router:
         self._settings: list[Callable[[], None]] = []
         self._joins = bool(user or self._given.manager)
         self._is_enclosing = self._is_adopted = False
-        self._peers: WeakSet[Router] = WeakSet()
+        self._peers: WeakSet[Router] | None = None
         """The other connections of a session, if the application itself has begun the transactions of all."""
+        self._has_just_ended = False
+        """A direct transaction has, so the driver need not hear of SQLAlchemy's commit or rollback."""
         # In a block the branch's connection serves all, but SQLAlchemy learns about the server from its first one.
         can_wait = user.can_wait(self.dialect) if user else self._joins and current_core(self.dialect)
         if not (can_wait and hasattr(self.dialect, "default_isolation_level")):
@@ -192,8 +194,7 @@ class Router:
         """Keeps it from committing a session's changes while one of the others has some too."""
         self._joins = True
         for other in others:
-            self._peers.add(other)
-            other._peers.add(self)
+            self._peers, other._peers = WeakSet([*(self._peers or ()), other]), WeakSet([*(other._peers or ()), self])
 
     def commits_apart(self) -> Misuse:
         """The error for a session's changes that only this connection's own transaction could commit."""
@@ -423,7 +424,7 @@ class Router:
         if self._user:
             self._user.check_commit()
         if not (core := self._joined()):
-            if self.has_written() and any(peer.has_written() for peer in self._peers) and not is_outside_on_purpose():
+            if self.has_written() and any(peer.has_written() for peer in self._peers or ()) and not is_outside_on_purpose():
                 self._end_own(keep=False)
                 raise self.commits_apart()
             self._end_own(keep=True)
@@ -447,15 +448,21 @@ class Router:
         """Its session has committed in a block."""
         self._written.clear()
 
-    def forget_trace(self, core: Core | None) -> None:
+    def direct_ended(self) -> None:
+        """Its transaction without a branch has ended, or has never begun."""
+        self._trace, self._has_just_ended = Trace.NOTHING, True
+
+    def forget_trace(self, core: Core) -> None:
         """Its session's own transaction has ended, perhaps without it."""
         if self._core is core:
             self._trace = Trace.NOTHING
 
     def _end_own(self, keep: bool) -> None:
         while self._peers:
-            self._peers.pop()._peers.discard(self)
-        if self._own is not None and not self._is_lent and (self._trace or not self._core):
+            if theirs := self._peers.pop()._peers:
+                theirs.discard(self)
+        is_idle, self._has_just_ended = self._core or self._has_just_ended, False
+        if self._own is not None and not self._is_lent and (self._trace or not is_idle):
             self._trace = Trace.NOTHING
             self._own.commit() if keep else self._own.rollback()
 

@@ -17,7 +17,6 @@ from ._direct import Direct
 from ._engines import scope_in, wait
 from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, SAVEPOINT, Query, Trace, query_in, trace_of
 
-_BEFORE_A_STATEMENT = {"description": None, "rowcount": -1}
 _OTHER_STATEMENTS = frozenset(("executemany", "callproc", "stream", "copy", "copy_expert", "copy_from", "copy_to"))
 
 
@@ -105,6 +104,16 @@ class Cursor:
                 branch.after(getattr(real, "_cursor", real))
         return self if result is real else result
 
+    @property
+    def description(self) -> Any:
+        """As the driver's."""
+        return None if self._real is None else self._real.description
+
+    @property
+    def rowcount(self) -> Any:
+        """As the driver's."""
+        return -1 if self._real is None else self._real.rowcount
+
     def close(self) -> None:
         """As the driver's."""
         if self._real is not None:
@@ -114,8 +123,6 @@ class Cursor:
         return self._on(self._router.route("SELECT")[0]) if self._real is None else self._real
 
     def __getattr__(self, name: str) -> Any:
-        if self._real is None and name in _BEFORE_A_STATEMENT:
-            return _BEFORE_A_STATEMENT[name]
         # A branch guards the connection's commit(). psycopg2 refuses that by itself, and SQLAlchemy always asks it for this.
         if name == "connection" and self._router.dialect.driver != "psycopg2":
             self._router.grow()

@@ -109,18 +109,15 @@ def _note_write(connection: Connection, _cursor: object, statement: str, *_: obj
         vars(connection)[WROTE_ELSEWHERE] = True
 
 
-def _root_of(transaction: SessionTransaction) -> SessionTransaction:
-    return _root_of(transaction._parent) if transaction._parent else transaction
-
-
 @around(SessionTransaction, "_connection_for_bind", why="after_begin comes when the pool has been asked already")
 def _connection_for_bind(method: Any, transaction: SessionTransaction, bind: Any, options: Any) -> Any:
-    session, dialect = transaction.session, bind.dialect
-    if (part := known_part(session)) and part.direct and bind in _root_of(transaction)._connections and not enclosing():
+    session, dialect, root = transaction.session, bind.dialect, transaction._parent or transaction
+    part = known_part(session)
+    if part and part.direct and bind in root._connections and not enclosing():
         note_unfinished(part)
         return method(transaction, bind, options)
-    part = part_of(session) if dialect in GIVEN else known_part(session)
-    if part and dialect in GIVEN:
+    if is_given := dialect in GIVEN:
+        part = part or part_of(session)
         part.touch(dialect)
     member = part and part.member
     if member and transaction in member.children and transaction.is_active:
@@ -130,14 +127,14 @@ def _connection_for_bind(method: Any, transaction: SessionTransaction, bind: Any
         return method(transaction, bind, options)
     if isinstance(bind, Connection) and part:
         part.bind(bind)
-    replaced = IS_REPLACED.set(bool(session.twophase and part and dialect in GIVEN and part.replaces_phases(dialect)))
-    token = _CONNECTING.set([part] if part and dialect in GIVEN and not isinstance(bind, Connection) else None)
+    replaced = IS_REPLACED.set(bool(session.twophase and part and is_given and part.replaces_phases(dialect)))
+    token = _CONNECTING.set([part] if part and is_given and not isinstance(bind, Connection) else None)
     try:
         connection = method(transaction, bind, options)
     finally:
         _CONNECTING.reset(token)
         IS_REPLACED.reset(replaced)
-    is_known = name_in(member.core, dialect) if member else dialect in GIVEN
+    is_known = name_in(member.core, dialect) if member else is_given
     if not (is_known or (session.bind is bind and has_one_bind(session))):
         vars(connection)[WROTE_ELSEWHERE] = False
         if not event.contains(connection, "before_cursor_execute", _note_write):
@@ -255,7 +252,8 @@ def _rollback(
 
 @around(SessionTransaction, "close", why="no event can keep the session's transaction open until its block ends")
 def _close(method: Any, transaction: SessionTransaction, invalidate: bool = False) -> None:
-    part, is_root = known_part(transaction.session), transaction is transaction.session.get_transaction()
+    part = known_part(transaction.session)
+    is_root = not transaction._parent and transaction is transaction.session.get_transaction()
     joined = part.joined if part and not invalidate else None
     if joined and not joined.core.state.failure and (is_root or transaction in joined.children):
         return

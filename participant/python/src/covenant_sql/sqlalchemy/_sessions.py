@@ -33,7 +33,7 @@ _PART, _SESSION = "_covenant_part", "_covenant_session"
 
 def known_part(session: Session) -> Part | None:
     """The session's part, if it has ever used an engine that Covenant was given."""
-    return vars(session).get(_PART)
+    return session.__dict__.get(_PART)
 
 
 def part_of(session: Session) -> Part:
@@ -62,7 +62,7 @@ class Part(Holder):
         """The connections whose transaction is the database's own, and so cannot commit together with anything."""
         self._has_own_phases = False
         """SQLAlchemy itself has begun a transaction in two phases."""
-        self._adopted: weakref.WeakKeyDictionary[Connection, Router] = weakref.WeakKeyDictionary()
+        self._adopted: dict[Router, weakref.ref[Connection]] = {}
         self._dialect: Dialect | None = None
         self._broken: Error | None = None
         self._finalizer: weakref.finalize[Any, Any] | None = None
@@ -145,7 +145,7 @@ class Part(Holder):
             if is_sessions and self.commits_together(router.dialect):
                 router.adopt(self)
                 # A forgotten session would roll back what the application may still commit through the connection.
-                self._adopted[connection], vars(connection)[_SESSION] = router, session
+                self._adopted[router], vars(connection)[_SESSION] = weakref.ref(connection), session
             elif not router.is_autocommit():
                 router.pair_with(self._apart)
                 self._apart.add(router)
@@ -153,9 +153,10 @@ class Part(Holder):
     def unbind(self) -> None:
         """The session's outermost transaction has been closed."""
         while self._adopted:
-            connection, router = self._adopted.popitem()
+            router, held = self._adopted.popitem()
             router.adopt(None)
-            del vars(connection)[_SESSION]
+            if connection := held():
+                del vars(connection)[_SESSION]
         self._apart.clear()
         self._has_own_phases = self.was_asked_for = False
 
@@ -233,7 +234,7 @@ class Part(Holder):
         router = direct.router
         if not direct.has_run and direct.driver.status() is Status.IDLE:
             # The driver has refused the first query before it began.
-            router.forget_trace(None)
+            router.direct_ended()
             return None
         core = self.begin_own(GIVEN[router.dialect].manager, direct.driver.is_async)
         branch = core.adopt(str(name_in(core, router.dialect)), direct.lease, direct.began_at, direct.has_written)
@@ -248,7 +249,7 @@ class Part(Holder):
         if not (is_alone and self.direct and self.direct.is_sound() and (direct := self._take_direct())):
             return False
         if (answer := wait(direct.driver.is_async, direct.commit)) is Commit.DONE:
-            direct.router.forget_trace(None)
+            direct.router.direct_ended()
         elif branch := self._branch_of(direct):
             branch.answer = answer
             if not isinstance(answer, Commit | Exception):
@@ -380,7 +381,7 @@ class Part(Holder):
         """As `User.ends`. One connection cannot end a transaction that has or may get other parts."""
         if not self.owns(core):
             return False
-        if keep and router in self._adopted.values() and not (core.state.is_global or self.was_asked_for):
+        if keep and router in self._adopted and not (core.state.is_global or self.was_asked_for):
             self._end_as_driver(router, keep)
             return True
         may_grow = len(core.setup.sources) > 1 and not has_one_bind(self._get_session()) and self._has_written()
@@ -398,7 +399,7 @@ class Part(Holder):
         """The session's outermost transaction is about to be closed."""
         self._broken = None
         if self.direct and self.direct.is_sound() and (direct := self._take_direct()):
-            direct.router.forget_trace(None)
+            direct.router.direct_ended()
             direct.roll_back()
         self.end_own(keep=False)
 
