@@ -14,6 +14,8 @@ import asyncpg
 import psycopg
 import psycopg2
 import pytest
+from django.db import connections
+from django.db.transaction import atomic
 from sqlalchemy import create_engine, select
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
@@ -21,6 +23,8 @@ from sqlalchemy.orm import Session
 from covenant_sql import Aborted, AsyncCovenant, Covenant, Misuse
 from covenant_sql.sqlalchemy import manage
 
+from .django_shop import setup  # noqa: F401
+from .django_shop.models import Item
 from .orm import App, Order, Stock, url_for
 from .shop import BOTH, COORDINATOR, ORDERS, insert, items, sql
 from .test_bad_input import refused
@@ -101,6 +105,27 @@ def test_a_managed_session_with_one_database_sends_what_a_plain_one_does(tap, dr
 
     plain, managed = (asyncio.run(with_asyncio(one)) if driver == "asyncpg" else blocking(one) for one in (False, True))
     assert plain[:3] == ["BEGIN", "INSERT", "COMMIT"] and managed == plain
+
+
+def test_so_does_djangos_atomic(tap, monkeypatch):
+    def work(alias):
+        connections[alias].close()
+        monkeypatch.setitem(connections[alias].settings_dict, "PORT", tap.listener.getsockname()[1])
+        rows = Item.objects.using(alias)
+        rows.count()
+        tap.take()
+        with atomic(alias):
+            rows.create(id=1)
+            with suppress(ZeroDivisionError), atomic(alias):
+                rows.create(id=2)
+                raise ZeroDivisionError
+            assert [item.id for item in rows.all()] == [1]
+        connections[alias].close()
+        sql("orders", "DELETE FROM item")
+        return tap.take()
+
+    plain = work("plain")
+    assert plain[:3] == ["BEGIN", "INSERT", "SAVEPOINT"] and work("default") == plain
 
 
 @pytest.mark.parametrize("then", [("orders",), BOTH])

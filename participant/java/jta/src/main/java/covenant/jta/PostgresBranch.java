@@ -90,7 +90,9 @@ final class PostgresBranch extends Branch {
     turnAutoCommitOff();
     isOpen = true;
     if (source.dialect == null) {
-      boolean hasEscapes = query("SHOW standard_conforming_strings").get(0).equals("off");
+      String setting = "standard_conforming_strings";
+      String known = Pgjdbc.parameter(connection, setting);
+      boolean hasEscapes = "off".equals(known != null ? known : query("SHOW " + setting).get(0));
       source.dialect = hasEscapes ? SqlText.Dialect.ESCAPING : SqlText.Dialect.STANDARD;
     }
     String modes = isolationStatement() + (isReadOnly ? "SET TRANSACTION READ ONLY; " : "");

@@ -25,6 +25,7 @@ public final class Tap implements AutoCloseable {
   private final Set<Socket> sockets = ConcurrentHashMap.newKeySet();
   private final AtomicInteger caught = new AtomicInteger();
   private final CountDownLatch released = new CountDownLatch(1);
+  private final StringBuffer requests = new StringBuffer();
   private volatile String wanted;
   private volatile boolean holds;
   private volatile boolean refuses;
@@ -54,6 +55,13 @@ public final class Tap implements AutoCloseable {
   /** New connections are closed at once until {@link #release}, as if the server were down. */
   public void refuse() {
     refuses = true;
+  }
+
+  /** What the clients have sent since the last call. */
+  public String takeRequests() {
+    String sent = requests.toString();
+    requests.delete(0, sent.length());
+    return sent;
   }
 
   public int caught() {
@@ -107,6 +115,9 @@ public final class Tap implements AutoCloseable {
           count >= 0;
           count = from.getInputStream().read(bytes)) {
         String seen = tail + new String(bytes, 0, count, ISO_8859_1);
+        if (isRequest) {
+          requests.append(seen, tail.length(), seen.length());
+        }
         String text = wanted;
         if (isRequest
             && text != null
