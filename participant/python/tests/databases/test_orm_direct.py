@@ -41,7 +41,7 @@ class Shop:
         orders = url_for("psycopg").replace("psycopg", driver, 1)
         self.engines = {"orders": make(orders, **ONE), "stock": make(url_for("aiomysql" if self.is_async else "pymysql"))}
         covenant = manage((AsyncCovenant if self.is_async else Covenant)(COORDINATOR, self.engines))
-        begin = covenant.transaction
+        self.covenant, begin = covenant, covenant.transaction
 
         def counted(**options):
             self.cores += 1
@@ -330,3 +330,33 @@ def test_a_session_that_began_before_its_dependency_commits_before_the_response(
         assert asyncio.run(client.post("http://shop/")).status_code == 500
 
     Shop("psycopg").run(test)
+
+
+def test_another_thread_can_take_an_asyncio_session_into_a_block():
+    async def in_block(session):
+        async with shop.covenant.transaction():
+            await asyncio.to_thread(session.add, Order(id=1))
+
+    def test(session):
+        session.scalars(select(Order)).all()
+        await_only(in_block(session))
+
+    (shop := Shop("asyncpg")).run(test)
+    assert items() == [[1], []]
+
+
+def test_nothing_commits_if_it_cannot_become_a_branch(shop, monkeypatch):
+    def interrupt(*_):
+        raise InterruptedError
+
+    def test(session):
+        write(session)
+        with monkeypatch.context() as patch, pytest.raises(InterruptedError):
+            patch.setattr("covenant_sql._core.opening.Opening.adopt", interrupt)
+            session.scalars(select(Stock))
+        with pytest.raises(Aborted, match="INTERRUPTED"):
+            session.add(Stock(id=1))
+            session.commit()
+
+    shop.run(test)
+    assert items() == [[], []]

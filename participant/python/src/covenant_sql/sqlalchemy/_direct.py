@@ -6,6 +6,7 @@ of the open transaction. So every rule about failures is still the branch's.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
 
@@ -24,7 +25,8 @@ class Direct:
 
     def __init__(self, lease: Lent, driver: PostgresDriver) -> None:
         self.lease, self.router, self.driver, self.began_at = lease, lease.router, driver, time.monotonic()
-        self.process = os.getpid()
+        # It may become a branch in another process or thread.
+        self.process, self.loop = os.getpid(), asyncio.get_running_loop() if driver.is_async else None
 
     def is_sound(self) -> bool:
         """Whether it has neither failed nor ended, nothing is running in it, and this is no forked process."""

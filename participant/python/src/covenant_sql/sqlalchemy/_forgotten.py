@@ -15,9 +15,11 @@ _RollBack = Callable[[Waiter], Coroutine[Any, Any, None]]
 _tasks: set[asyncio.Task[None]] = set()
 
 
-def if_forgotten(session: object, is_async: bool, roll_back: _RollBack) -> weakref.finalize[Any, Any]:
+def if_forgotten(
+    session: object, loop: asyncio.AbstractEventLoop | None, roll_back: _RollBack
+) -> weakref.finalize[Any, Any]:
     """Arranges the rollback, until the result is detached. `roll_back` must not refer to the session."""
-    finalizer = weakref.finalize(session, _start, roll_back, asyncio.get_running_loop() if is_async else None)
+    finalizer = weakref.finalize(session, _start, roll_back, loop)
     finalizer.atexit = False
     return finalizer
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import weakref
 from typing import Any
 
@@ -156,7 +157,7 @@ class Part(Holder):
             router, held = self._adopted.popitem()
             router.adopt(None)
             if connection := held():
-                del vars(connection)[_SESSION]
+                vars(connection).pop(_SESSION, None)
         self._apart.clear()
         self._has_own_phases = self.was_asked_for = False
 
@@ -211,7 +212,7 @@ class Part(Holder):
         if self._own or self.joined or self._broken or self._apart or self._has_own_phases or ACTIVE:
             return None
         if GIVEN[router.dialect].manager and (session := self._session()) and (direct := router.begin_direct()):
-            self.direct, self._finalizer = direct, if_forgotten(session, self.is_async, self._forget_direct)
+            self.direct, self._finalizer = direct, if_forgotten(session, direct.loop, self._forget_direct)
             note_unfinished(self)
         return self.direct
 
@@ -236,10 +237,17 @@ class Part(Holder):
             # The driver has refused the first query before it began.
             router.direct_ended()
             return None
-        core = self.begin_own(GIVEN[router.dialect].manager, direct.driver.is_async)
-        branch = core.adopt(str(name_in(core, router.dialect)), direct.lease, direct.began_at, direct.has_written)
-        core.state.process = direct.process
-        router.lend_begun(core, branch)
+        try:
+            core = self.begin_own(GIVEN[router.dialect].manager, direct.driver.is_async, direct.loop)
+            branch = core.adopt(str(name_in(core, router.dialect)), direct.lease, direct.began_at, direct.has_written)
+            core.state.process = direct.process
+            router.lend_begun(core, branch)
+        except BaseException:
+            # The work so far belongs to no branch, so nothing may commit. Under asyncio, this code may be unable to wait.
+            self._broken = Aborted("INTERRUPTED", "the session's transaction was interrupted; call the session's rollback()")
+            if not direct.driver.is_async:
+                direct.roll_back()
+            raise
         return branch
 
     def _commit_direct(self, root: SessionTransaction) -> bool:
@@ -329,7 +337,9 @@ class Part(Holder):
     def _has_written(self) -> bool:
         return self._has_extras() or any(router.has_written() for router in routers_of(self._get_session()))
 
-    def begin_own(self, covenant: Any, is_async: bool, **options: Any) -> Core:
+    def begin_own(
+        self, covenant: Any, is_async: bool, loop: asyncio.AbstractEventLoop | None = None, /, **options: Any
+    ) -> Core:
         """Begins the transaction that the session's `commit()` ends. Without a key it sends nothing."""
         session, handle = self._get_session(), covenant.transaction(**options)
         session._autobegin_t()
@@ -337,7 +347,7 @@ class Part(Holder):
         core: Core = handle._core
         self.handle, self._own = handle, SessionMember(session, core, is_async)
         core.members.append(self._own)
-        self._finalizer = if_forgotten(session, is_async, core.roll_back)
+        self._finalizer = if_forgotten(session, (loop or asyncio.get_running_loop()) if is_async else None, core.roll_back)
         note_unfinished(self)
         return core
 
