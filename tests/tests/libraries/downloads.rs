@@ -1,8 +1,6 @@
 //! Installs what `deploy/release` builds outside the checkout, and places the examples' orders with it.
 
-use std::path::Path;
-
-use covenant_tests::databases::{Database, Databases, PASSWORD, Setup, USER};
+use covenant_tests::databases::{Databases, PASSWORD, Setup, USER};
 use covenant_tests::prelude::*;
 
 use crate::service::{BRIEF_JVM, BUILD_TIMEOUT};
@@ -50,26 +48,26 @@ async fn each_download_installs_and_commits_over_two_databases() -> Result<()> {
     orders.run(in_orders).await?;
     stock.run(&format!("--{in_stock}")).await?;
 
-    let archive = serve(&root.join("usr/local/bin/covenant"), &orders, &stock).await?;
-    let python = Cmd::new(root.join("venv/bin/python")).arg("order.py");
-    places_order(1, python.dir(root), &archive).await?;
-    drop(archive);
-
-    let debian = serve(&root.join("usr/bin/covenant"), &orders, &stock).await?;
-    let java = |words: &str| program("java").words(BRIEF_JVM).words(words).dir(root);
-    places_order(2, java("-jar target/order.jar"), &debian).await?;
-    let launcher = "org.springframework.boot.loader.launch.PropertiesLauncher";
-    let without_spring = java("-cp target/order.jar -Dloader.main=shop.Plain").arg(launcher);
-    places_order(3, without_spring, &debian).await
-}
-
-/// Starts this command as the coordinator of the two databases.
-async fn serve(command: &Path, orders: &Database, stock: &Database) -> Result<Databases> {
-    let setup = Setup {
-        coordinator: Some(&|launch| launch.program(vec![command.into(), "serve".into()])),
+    let serve =
+        |launch: Launch, command: &str| launch.program(vec![root.join(command).into(), "serve".into()]);
+    let from_archive = Setup {
+        coordinator: Some(&|launch| serve(launch, "usr/local/bin/covenant")),
         ..Setup::default()
     };
-    setup.start_on(orders.clone(), stock.clone()).await
+    let mut databases = from_archive.start_on(orders, stock).await?;
+    let python = Cmd::new(root.join("venv/bin/python")).arg("order.py");
+    places_order(1, python.dir(root), &databases).await?;
+
+    // It keeps the log, because a coordinator that starts empty beside used databases may refuse their keys.
+    databases.coordinator.stop().await?;
+    let from_debian = serve(databases.coordinator.launch().plain(), "usr/bin/covenant");
+    databases.coordinator = from_debian.start().await?;
+    databases.wait_joined().await?;
+    let java = |words: &str| program("java").words(BRIEF_JVM).words(words).dir(root);
+    places_order(2, java("-jar target/order.jar"), &databases).await?;
+    let launcher = "org.springframework.boot.loader.launch.PropertiesLauncher";
+    let without_spring = java("-cp target/order.jar -Dloader.main=shop.Plain").arg(launcher);
+    places_order(3, without_spring, &databases).await
 }
 
 async fn places_order(number: i64, example: Cmd, databases: &Databases) -> Result<()> {
