@@ -8,7 +8,8 @@ use covenant_tests::chaos::proxy::{Chunk, Proxy};
 use covenant_tests::prelude::*;
 
 /// How long each answer is held back. A request that comes meanwhile has not waited for it, and shares its round trip.
-const DELAY: Duration = Duration::from_millis(5);
+/// This is far longer than the work in the other database between two such requests.
+const DELAY: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 struct Session {

@@ -32,7 +32,8 @@ fn expected(language: Language) -> [&'static str; 4] {
         ],
         Language::Rust => [
             "BEGIN SET | INSERT | SELECT COMMIT",
-            "BEGIN SET | INSERT | SELECT | SELECT PREPARE",
+            // It does not wait for the answer to a late announcement.
+            "BEGIN SET | INSERT | SELECT SELECT PREPARE",
             "BEGIN SET SELECT | INSERT | SELECT PREPARE",
             "BEGIN SET SELECT SELECT SELECT | | INSERT | SELECT COMMIT",
         ],
