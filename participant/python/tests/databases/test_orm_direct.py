@@ -11,7 +11,7 @@ from contextlib import nullcontext
 import httpx
 import pytest
 from fastapi import Depends, FastAPI
-from sqlalchemy import create_engine, exc, select, text
+from sqlalchemy import create_engine, event, exc, select, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 from sqlalchemy.util import await_only
@@ -150,11 +150,35 @@ def test_a_swallowed_error_is_no_commit(shop, way):
         failing = text("SELECT 1 / (5000 - n) FROM generate_series(1, 5000) n")
         with pytest.raises(Exception, match="division by zero"):
             session.execute(failing, execution_options={"stream_results": way == "fetch"}, **IN_ORDERS).all()
-        with pytest.raises(Aborted, match="STATEMENT_FAILED"):
+        with pytest.raises(Aborted, match="STATEMENT_FAILED" + (".*division by zero" if way == "statement" else "")):
             session.commit()
 
     shop.run(test)
     assert items() == [[], []]
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_nor_is_one_on_a_connection_that_the_pool_has_shown(driver):
+    def test(session):
+        write(session)
+        with pytest.raises(Exception, match="division by zero"):
+            shown[0].cursor().execute("SELECT 1 / 0")
+        with pytest.raises(Aborted, match="STATEMENT_FAILED"):
+            session.commit()
+
+    shop, shown = Shop(driver), []
+    event.listen(shop.blocking[0], "connect", lambda connection, _: shown.append(connection))
+    shop.run(test)
+
+
+def test_a_connection_that_the_session_gave_earlier_joins_a_block():
+    def test(session):
+        (connection := session.connection(**IN_ORDERS)).execute(select(Order))
+        with shop.covenant.transaction():
+            connection.execute(INSERT, {"id": 1})
+        assert items() == [[1], []]
+
+    (shop := Shop("psycopg")).run(test)
 
 
 def test_a_first_query_that_was_never_sent_leaves_the_session_usable(shop):
