@@ -384,3 +384,21 @@ def test_nothing_commits_if_it_cannot_become_a_branch(shop, monkeypatch):
 
     shop.run(test)
     assert items() == [[], []]
+
+
+def test_a_session_can_begin_again_on_a_connection_that_was_replaced():
+    def refuse(_):
+        raise InterruptedError
+
+    def test(_):
+        with shop.blocking[0].connect() as orders, Session(binds={InOrders: orders, InStock: shop.blocking[1]}) as session:
+            event.listen(orders, "begin", refuse, once=True)
+            with pytest.raises(InterruptedError):
+                write(session)
+            orders.invalidate()
+            assert orders.connection
+            write(session)
+            session.commit()
+
+    (shop := Shop("psycopg")).run(test)
+    assert items() == [[1], []]
