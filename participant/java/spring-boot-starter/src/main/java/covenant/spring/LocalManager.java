@@ -1,6 +1,5 @@
 package covenant.spring;
 
-import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.util.Arrays;
@@ -95,15 +94,9 @@ record LocalManager(
             };
           }
           Method step = STEPS.get(method.getName());
-          if (step == null
-              || !Arrays.equals(step.getParameterTypes(), method.getParameterTypes())) {
-            return AopUtils.invokeJoinpointUsingReflection(own, method, arguments);
-          }
-          try {
-            return step.invoke(ours, arguments);
-          } catch (InvocationTargetException e) {
-            throw e.getCause();
-          }
+          return step != null && Arrays.equals(step.getParameterTypes(), method.getParameterTypes())
+              ? AopUtils.invokeJoinpointUsingReflection(ours, step, arguments)
+              : AopUtils.invokeJoinpointUsingReflection(own, method, arguments);
         };
     ((Factory) standIn).setCallbacks(new Callback[] {calls});
     return (AbstractPlatformTransactionManager) standIn;
