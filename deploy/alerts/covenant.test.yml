@@ -63,6 +63,7 @@ tests:
       - { series: 'covenant_database_oldest_prepared_seconds{database="orders"}', values: "180+60x6" }
       - { series: 'covenant_database_oldest_prepared_seconds{database="stock"}', values: "59x6" }
       - { series: 'covenant_needs{instance="c1", code="BRANCH_UNDECIDED"}', values: "0 1x5" }
+      - { series: 'covenant_resource_scan_age_seconds{database="broker"}', values: "240+60x6" }
       - { series: 'covenant_needs{instance="c1", code="CLIENT_FAILING"}', values: "0 2x5" }
       - { series: 'covenant_needs{instance="c1", code="BRANCH_STUCK"}', values: "0 1x5" }
       - { series: 'covenant_needs{instance="c1", code="BRANCH_COMMITTED_MANUALLY"}', values: "0x1 2x4" }
@@ -84,6 +85,14 @@ tests:
             exp_annotations:
               summary: "2 clients keep failing in a database that works; `covenant status` names them"
               runbook: docs/operating/runbook.md#covenantclientfailing-client_failing
+      - { alertname: CovenantResourceNotScanned, eval_time: 1m }
+      - alertname: CovenantResourceNotScanned
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, database: broker }
+            exp_annotations:
+              summary: "No replica has scanned the XA resource broker for 6m 0s"
+              runbook: docs/operating/runbook.md#covenantresourcenotscanned-resource_not_scanned
       - { alertname: CovenantBranchUndecided, eval_time: 1m }
       - alertname: CovenantBranchUndecided
         eval_time: 2m

@@ -76,6 +76,13 @@ groups:
           summary: "{{ $value }} clients keep failing in a database that works; `covenant status` names them"
           runbook: docs/operating/runbook.md#covenantclientfailing-client_failing
 
+      - alert: CovenantResourceNotScanned
+        expr: covenant_resource_scan_age_seconds > 300
+        labels: { severity: warning }
+        annotations:
+          summary: "No replica has scanned the XA resource {{ $labels.database }} for {{ $value | humanizeDuration }}"
+          runbook: docs/operating/runbook.md#covenantresourcenotscanned-resource_not_scanned
+
       - alert: CovenantBranchUndecided
         expr: covenant_needs{code="BRANCH_UNDECIDED"} > 0
         for: 1m

@@ -147,16 +147,37 @@ impl Agents {
         )
     }
 
+    pub(crate) fn check_room(&self, name: &Name) -> Result<(), Status> {
+        if self.entries.len() < MAX_DATABASES || self.entries.contains_key(name) {
+            return Ok(());
+        }
+        let why = format!(
+            "too many databases are known: the bound MAX_DATABASES is {MAX_DATABASES}; remove one that is no longer \
+             used with `covenant participant retire`"
+        );
+        Err(refusal::new(Code::ResourceExhausted, "BOUND_REACHED", why))
+    }
+
+    /// Keeps the report of an XA resource, which has no stream.
+    pub(crate) fn put(&mut self, name: &Name, report: Report) {
+        let entry = Entry {
+            report,
+            stream: None,
+            commands: BTreeMap::new(),
+        };
+        self.entries.insert(name.clone(), entry);
+    }
+
+    pub(crate) fn set_problem(&mut self, name: &Name, problem: String) {
+        if let Some(entry) = self.entries.get_mut(name) {
+            entry.report.summary.problem = problem;
+        }
+    }
+
     /// Makes this the stream of the database, ends the older one, and returns the new stream's number.
     pub(crate) fn connect(&mut self, name: Name, report: Report, stream: Stream) -> Result<u64, Status> {
+        self.check_room(&name)?;
         let older = self.entries.remove(&name);
-        if self.entries.len() >= MAX_DATABASES {
-            let why = format!(
-                "too many databases are known: the bound MAX_DATABASES is {MAX_DATABASES}; remove one that is no \
-                 longer used with `covenant participant retire`"
-            );
-            return Err(refusal::new(Code::ResourceExhausted, "BOUND_REACHED", why));
-        }
         let (replaced, commands) = older.map(|one| (one.stream, one.commands)).unwrap_or_default();
         end(
             replaced,

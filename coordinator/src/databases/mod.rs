@@ -1,10 +1,12 @@
-//! Keeps what the coordinator knows about the applications' databases: their agents, lock waits and keys.
+//! Keeps what the coordinator knows about the applications' databases: their agents, lock waits and keys, and the
+//! scans of XA resources.
 //!
 //! Nothing here is stored: it is learnt again after a restart. The rules are in `covenant-agent` and `covenant-losses`.
 
 mod agents;
 pub(crate) mod failures;
 mod lookups;
+mod resources;
 pub(crate) mod wait_graph;
 
 use std::collections::BTreeMap;
@@ -19,6 +21,7 @@ pub(crate) use agents::{
 };
 pub(crate) use lookups::Lookup;
 use lookups::Lookups;
+pub(crate) use resources::Resource;
 use wait_graph::Waits;
 
 #[derive(Default)]
@@ -31,5 +34,6 @@ pub(crate) struct Databases {
     /// The identities that lacked no commit when they came to take a name from another, as a schema does that was renamed.
     pub(crate) whole_copies: BTreeMap<Name, Lineage>,
     pub(crate) lookups: Lookups,
+    pub(crate) resources: BTreeMap<Name, Resource>,
     pub(crate) waits: Waits,
 }

@@ -20,6 +20,7 @@ impl Driver {
             && self.machine.may(&command).is_ok()
         {
             self.databases.agents.retire(name);
+            self.databases.resources.remove(name);
         }
         self.storage.audit_entry = Some(audit_entry(&self.machine, &command, &by));
         self.step(Event::Operate {

@@ -138,6 +138,7 @@ impl Driver {
     }
 
     fn serving(&mut self) {
+        self.recall_resources();
         self.update_phase();
         tracing::info!(
             lineage = %self.machine.lineage(),

@@ -43,6 +43,7 @@ use crate::transactions::Transactions;
 use crate::transactions::sessions::Sessions;
 use crate::{Config, Error};
 pub(crate) use databases::lost_commits::SWEEP_GRACE_MS;
+pub(crate) use databases::scans::{Scanned, name_in_use};
 use handle::Call;
 pub(crate) use handle::{ExecuteCall, Handle, Inputs, MAX_WATCH_LAG, Pending, Phase, channel};
 use lifecycle::Lifecycle;
@@ -226,6 +227,12 @@ impl Driver {
     }
 
     fn step(&mut self, event: Event) {
+        let effects = self.decide(event);
+        self.perform(effects);
+    }
+
+    /// The first half of a step. The caller must perform the effects at once.
+    fn decide(&mut self, event: Event) -> Vec<Effect> {
         // The messages of a frame share one reading of the clock.
         if !matches!(event, Event::Message { .. }) {
             self.clock.step_time = self.clock.now();
@@ -241,7 +248,7 @@ impl Driver {
         if let Some(traced) = &mut self.operators.traced {
             traced.effects(&effects, &self.sessions.open, &self.machine);
         }
-        self.perform(effects);
+        effects
     }
 
     /// Hands this round's appends to the journal, then releases its sends, one batch per participant.

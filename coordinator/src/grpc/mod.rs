@@ -35,6 +35,7 @@ use covenant_proto::v1::lock_service_server::LockServiceServer;
 use covenant_proto::v1::loss_service_server::LossServiceServer;
 use covenant_proto::v1::operator_service_server::OperatorServiceServer;
 use covenant_proto::v1::participant_service_server::ParticipantServiceServer;
+use covenant_proto::v1::resource_service_server::ResourceServiceServer;
 use covenant_proto::v1::saga_service_server::SagaServiceServer;
 use covenant_proto::v1::step_key_service_server::StepKeyServiceServer;
 use covenant_proto::v1::transaction_service_server::TransactionServiceServer;
@@ -101,8 +102,7 @@ pub(crate) async fn serve(
         handle: handle.clone(),
         store: config.store(),
     };
-    let sessions = &config.sessions;
-    let (member, mut open) = (handle.member.clone(), Open::default());
+    let (sessions, member, mut open) = (&config.sessions, handle.member.clone(), Open::default());
     let connections = gate
         .incoming_with_http(listener)
         .inspect_ok(|connection| open.add(&connection.visitor()));
@@ -139,6 +139,7 @@ pub(crate) async fn serve(
         .add_service(LossServiceServer::new(loss_service::LossApi(handle.clone())))
         .add_service(DatabaseServiceServer::new(DatabaseApi(handle.clone())))
         .add_service(FailureServiceServer::new(DatabaseApi(handle.clone())))
+        .add_service(ResourceServiceServer::new(DatabaseApi(handle.clone())))
         .add_service(SagaServiceServer::new(sagas.clone()))
         .add_service(history)
         .add_service(StepKeyServiceServer::new(sagas.clone()))
@@ -251,6 +252,7 @@ async fn set_health(reporter: &HealthReporter, phase: Phase) {
         "covenant.v1.HistoryService",
         "covenant.v1.DatabaseService",
         "covenant.v1.FailureService",
+        "covenant.v1.ResourceService",
         "covenant.v1.AgentService",
         "covenant.v1.LockService",
         "covenant.v1.LossService",

@@ -253,7 +253,9 @@ fn databases(report: &mut Report, driver: &Driver) {
         all().map(|(name, _)| name).chain(&driver.databases.agents.used),
     );
     let up = names.into_iter().map(|name| {
-        let is_up = driver.is_connected(name) && driver.database_problem(name).is_none();
+        // An application that is stopped says nothing about its resource.
+        let is_there = driver.is_connected(name) || driver.machine.is_resource(name);
+        let is_up = is_there && driver.database_problem(name).is_none();
         (name.as_str(), is_up.into())
     });
     report.gauges("covenant_database_up", help, "database", up);
@@ -276,6 +278,14 @@ fn databases(report: &mut Report, driver: &Driver) {
         "database",
         ages,
     );
+    let help = "The time since a replica of the application last listed the XA resource's prepared branches.";
+    let scans = all().filter_map(|(name, _)| {
+        Some((
+            name.as_str(),
+            driver.resource(name)?.unscanned_for().as_secs_f64(),
+        ))
+    });
+    report.gauges("covenant_resource_scan_age_seconds", help, "database", scans);
     let help =
         "Transactions that were aborted because an agent found one of their branches past its deadline.";
     report.counter(

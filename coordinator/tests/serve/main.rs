@@ -15,5 +15,6 @@ mod keeping;
 mod operators;
 mod played;
 mod reflection;
+mod resources;
 mod streams;
 mod transactions;

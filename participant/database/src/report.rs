@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use covenant_agent::xa::XaId;
-use covenant_agent::{BranchId, Finding, Undecided};
+use covenant_agent::{BranchId, Finding};
 use covenant_client::to_timestamp;
 use covenant_proto::v1::{self, AgentReport, DatabaseBranchState as State};
 use covenant_rules::{Lineage, Name, UnixMillis};
@@ -226,15 +226,7 @@ fn explain(finding: Option<&Finding>, is_prepared: bool) -> (State, &'static str
         }
         Some(Finding::Undecided(why)) => why,
     };
-    let why = match why {
-        Undecided::NotFound | Undecided::Unknown => "the coordinator's log may have lost the decision",
-        Undecided::Expired => "the transaction is older than the outcomes that the coordinator keeps",
-        Undecided::OtherLog => "the decision was made by another log than the one that the branch names",
-        Undecided::NoList => "the transaction committed, but its list of branches cannot be read",
-        Undecided::Forgotten => {
-            "an operator has forgotten this database's hazard, and may have corrected the data"
-        }
-    };
+    let why = why.explanation();
     (
         if is_prepared {
             State::Undecided

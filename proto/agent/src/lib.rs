@@ -9,6 +9,7 @@
 //!
 //! The driver, in `participant/database`, owns the clock, the SQL and the session. It takes an [`inventory`] before each
 //! session. The coordinator's side of the rules is here too: [`Verdict`], [`may_fence`], [`Abandoned`] and [`LostTail`].
+//! [`scan`] applies the same verdicts to XA resources, which have no agent.
 
 #![no_std]
 
@@ -22,6 +23,7 @@ mod job;
 mod lost_tail;
 mod machine;
 mod overdue;
+pub mod scan;
 #[cfg(test)]
 mod tests;
 mod verdict;

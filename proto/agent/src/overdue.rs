@@ -33,6 +33,13 @@ impl Overdue {
         overdue.map(|(branch, _)| branch.clone()).collect()
     }
 
+    /// How long a branch of the last look has been listed.
+    pub(crate) fn age(&self, branch: &BranchId, uptime: Millis) -> Millis {
+        self.0
+            .get(branch)
+            .map_or(0, |since| uptime.saturating_sub(*since))
+    }
+
     /// Whether no branch was prepared at the last look.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -40,6 +40,22 @@ pub enum Undecided {
     Forgotten,
 }
 
+impl Undecided {
+    /// What operators are told about a branch that is left to them.
+    #[must_use]
+    pub fn explanation(self) -> &'static str {
+        match self {
+            Self::NotFound | Self::Unknown => "the coordinator's log may have lost the decision",
+            Self::Expired => "the transaction is older than the outcomes that the coordinator keeps",
+            Self::OtherLog => "the decision was made by another log than the one that the branch names",
+            Self::NoList => "the transaction committed, but its list of branches cannot be read",
+            Self::Forgotten => {
+                "an operator has forgotten this database's hazard, and may have corrected the data"
+            }
+        }
+    }
+}
+
 impl Verdict {
     /// As [`Verdict::of`], for the lists that the libraries write.
     #[must_use]

@@ -9,7 +9,8 @@ use core::fmt::{self, Write};
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use covenant_rules::{BRANCH_LIST_PREFIX, Lineage, TransactionId};
+pub use covenant_rules::is_resource_list;
+use covenant_rules::{BRANCH_LIST_PREFIX, Lineage, RESOURCE_LIST_PREFIX, TransactionId};
 use sha2::{Digest, Sha256};
 
 use crate::branch::BranchId;
@@ -38,6 +39,9 @@ const EARLY_MARK: &str = " early";
 
 /// The header with which a coordinator tells a joining agent that it gives early answers.
 pub const EARLY_HEADER: &str = "covenant-early-answers";
+
+/// What lists of databases show as the server of an XA resource. Tools recognise a resource by it.
+pub const RESOURCE_SERVER: &str = "XA resource, not proven";
 
 /// The most bytes of a business key.
 pub const MAX_KEY_BYTES: usize = 255;
@@ -180,10 +184,17 @@ pub fn write_list(branches: &[BranchId]) -> Option<String> {
     Some(text)
 }
 
-/// Reads the operation for an agent in the transaction `id`. The list is never empty.
+/// As [`write_list`], for an XA resource.
+#[must_use]
+pub fn write_resource_list(branches: &[BranchId]) -> Option<String> {
+    Some(write_list(branches)?.replacen(BRANCH_LIST_PREFIX, RESOURCE_LIST_PREFIX, 1))
+}
+
+/// Reads the operation for an agent or an XA resource in the transaction `id`. The list is never empty.
 #[must_use]
 pub fn read_list(id: &str, operation: &[u8]) -> Option<Vec<BranchId>> {
-    let text = str::from_utf8(operation).ok()?.strip_prefix(BRANCH_LIST_PREFIX)?;
+    let text = str::from_utf8(operation).ok()?;
+    let text = (text.strip_prefix(BRANCH_LIST_PREFIX)).or_else(|| text.strip_prefix(RESOURCE_LIST_PREFIX))?;
     let text = text.split_once(TREE_MARK).map_or(text, |(list, _)| list);
     let mut words = text.strip_prefix("1 ")?.split(' ');
     let (transaction_id, log) = (transaction_id(id)?, Lineage(hex(words.next()?, 32)?));

@@ -25,6 +25,9 @@ pub struct Lineage(pub u128);
 impl Lineage {
     /// The holder of a retired participant name. No log has this lineage, since lineages are random UUIDs.
     pub const NOBODY: Self = Self(0);
+
+    /// The holder of an XA resource's name (section 17). It is "covenant-xa" in ASCII, which is no random UUID either.
+    pub const RESOURCE: Self = Self(u128::from_be_bytes(*b"covenant-xa\0\0\0\0\0"));
 }
 
 impl fmt::Display for Lineage {

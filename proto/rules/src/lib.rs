@@ -40,7 +40,10 @@ pub use ids::{
     UnixMillis, Xid,
 };
 pub use limits::{Limits, RetentionLimits};
-pub use message::{BRANCH_LIST_PREFIX, Hello, Seen, ToCoordinator, ToParticipant, is_branch_list};
+pub use message::{
+    BRANCH_LIST_PREFIX, Hello, RESOURCE_LIST_PREFIX, Seen, ToCoordinator, ToParticipant, is_branch_list,
+    is_list, is_resource_list,
+};
 pub use participant::Participant;
 pub use record::{BranchRecord, Collecting, Control, Operator, Outcome, Quarantined, Record};
 pub use repeated_lines::RepeatedLines;

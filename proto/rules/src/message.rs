@@ -84,8 +84,23 @@ pub enum ToCoordinator {
 /// How an agent's operation, its list of branches, begins (section 15).
 pub const BRANCH_LIST_PREFIX: &str = "covenant-sql/";
 
-/// Whether the operation is meant for a database agent. A COMMIT record always keeps such an operation.
+/// Whether the operation is meant for a database agent.
 #[must_use]
 pub fn is_branch_list(operation: &[u8]) -> bool {
     operation.starts_with(BRANCH_LIST_PREFIX.as_bytes())
+}
+
+/// How the list of an XA resource's branches begins (section 17).
+pub const RESOURCE_LIST_PREFIX: &str = "covenant-xa/";
+
+/// Whether the operation lists branches that the caller has prepared in an XA resource, and finishes itself.
+#[must_use]
+pub fn is_resource_list(operation: &[u8]) -> bool {
+    operation.starts_with(RESOURCE_LIST_PREFIX.as_bytes())
+}
+
+/// Whether the operation is a list of either kind. Only Execute takes one, and a COMMIT record always keeps it.
+#[must_use]
+pub fn is_list(operation: &[u8]) -> bool {
+    is_branch_list(operation) || is_resource_list(operation)
 }

@@ -53,6 +53,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ("/covenant.v1.DatabaseService/ListDatabaseBranches", VIEW),
     ("/covenant.v1.DatabaseService/ResolveDatabaseBranch", ORDER),
     ("/covenant.v1.FailureService/ReportFailure", RUN),
+    ("/covenant.v1.ResourceService/ScanResource", RUN),
     ("/covenant.v1.AgentService/GetLog", JOIN),
     ("/covenant.v1.AgentService/JudgeBranch", JOIN),
     ("/covenant.v1.AgentService/GetCommittedOperation", JOIN),

@@ -7,6 +7,7 @@ use covenant_rules::{
     AbortReason, Fingerprint, Operator, OutcomeKind, Presumption, Trace, TransactionId, UnixMillis, Wait,
 };
 
+use crate::broker;
 use crate::world::{Caller, Checked, IDS_PER_CALLER, Phase, Plant, UNREAD, World, name};
 
 impl World {
@@ -19,6 +20,10 @@ impl World {
                 list = xa::with_key(&list, "the key");
             }
             branches.push((name(database), list.into_bytes().into()));
+        }
+        if let Some(id) = &application.in_broker {
+            let list = xa::write_resource_list(std::slice::from_ref(id)).ok_or("a branch makes no list")?;
+            branches.push((broker::name(), list.into_bytes().into()));
         }
         let first = &application.named[0];
         let execute = Execute {

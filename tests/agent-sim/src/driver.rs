@@ -73,6 +73,10 @@ impl World {
         if let Record::Commit(outcome) = disk.log[disk.durable - 1].clone() {
             for database in 0..outcome.branches.len() {
                 for id in list_of(&outcome, database).ok_or("a COMMIT has no list")? {
+                    if database == self.databases.len() {
+                        self.decided.insert(id);
+                        continue;
+                    }
                     let branch = self.databases[database].branches.get(&id);
                     let branch = branch.ok_or("a COMMIT names a branch that was never prepared")?;
                     if branch.state == State::RolledBack && !branch.is_manual {
@@ -204,6 +208,7 @@ impl World {
                 };
                 Ok(())
             }
+            Caller::Replica(at, listed) => self.instruct(at, listed, view.as_ref()),
             Caller::Agent(agent, branch) => {
                 let verdict = view.map(|view| self.verdict(agent, &branch, view));
                 let answer = verdict.map_or(Answer::Failed, Answer::Verdict);

@@ -5,6 +5,7 @@ use std::ops::Bound;
 use covenant_agent::{BranchId, Finding};
 use covenant_rules::{Heuristic, Record};
 
+use crate::broker::Step;
 use crate::database::{Branch, State};
 use crate::moves::Move;
 use crate::world::{Checked, World, name};
@@ -36,8 +37,12 @@ impl World {
                     self.make(Move::Sweep(agent))?;
                 }
             }
+            if self.setup.has_broker {
+                self.make(Move::Broker(Step::List(0)))?;
+            }
             self.drain()?;
         }
+        self.check_broker()?;
         for (at, database) in self.databases.clone().into_iter().enumerate() {
             for (id, branch) in &database.branches {
                 self.check_ending(at, id, branch)?;

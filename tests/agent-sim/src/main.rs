@@ -1,11 +1,13 @@
-//! Runs the real machines of the agent and the coordinator in a simulated world with faults, and checks protocol.md, section 15.
+//! Runs the real machines of the agent and the coordinator in a simulated world with faults, and checks protocol.md, sections 15 and 17.
 //!
 //! A database is only its list of prepared branches and its proofs here. SQL, locks, sessions of a database, operators'
 //! commands other than retiring a name, quarantined records, lasting failures, limits and lists of several branches are not simulated.
-//! Odd seeds also have accidents: databases and the coordinator's log go back to earlier states.
+//! Odd seeds also have accidents: databases and the coordinator's log go back to earlier states. Every third seed has an XA
+//! resource too.
 #![allow(clippy::print_stdout, reason = "the report is this program's output")]
 
 mod accidents;
+mod broker;
 mod calls;
 mod database;
 mod driver;
@@ -27,7 +29,11 @@ use world::{Budget, Checked, Plant, Setup};
 
 /// From so many seeds on, each of the situations must have happened: otherwise the checks prove little.
 const ENOUGH_SEEDS: u64 = 1_000;
-const SITUATIONS: [&str; 17] = [
+const SITUATIONS: [&str; 22] = [
+    "a resource's branch is left to an operator",
+    "a resource's mismatch is recorded",
+    "a scan commits",
+    "a scan rolls back",
     "abandoned id fenced",
     "aborted",
     "committed again",
@@ -44,6 +50,7 @@ const SITUATIONS: [&str; 17] = [
     "proof deleted",
     "second claim aborted",
     "span of time listed",
+    "two replicas finish one branch",
     "undecided branch shown",
 ];
 
@@ -65,6 +72,9 @@ struct Args {
     /// How many databases the model has
     #[arg(long, default_value_t = 1, requires = "model", value_parser = clap::value_parser!(u8).range(1..=2))]
     databases: u8,
+    /// Give the model an XA resource
+    #[arg(long, requires = "model")]
+    broker: bool,
     /// Plant a bug, to see it found
     #[arg(long)]
     plant: Option<Plant>,
@@ -98,6 +108,7 @@ impl Args {
                 databases: self.databases.into(),
                 has_neighbour: false,
                 has_accidents: false,
+                has_broker: self.broker,
                 lists_commits: true,
                 plant: self.plant,
             };
@@ -106,7 +117,8 @@ impl Args {
                 waits: 1,
                 sweeps: 1,
             };
-            let flags = format!("--model --faults {} --databases {}", self.faults, self.databases);
+            let flags = format!("--model --faults {} --databases {}", self.faults, self.databases)
+                + if self.broker { " --broker" } else { "" };
             let states = self.report(&flags, |path| search::explore(setup, budget, path))?;
             return Ok([("states", states)].into());
         }

@@ -4,6 +4,7 @@ use covenant_agent::{Answer, BranchId, Event, Request, Task};
 use covenant_rules::coordinator::{self, Order};
 use covenant_rules::{Decision, Lineage};
 
+use crate::broker::{self, Step};
 use crate::database::State;
 use crate::server::Server;
 use crate::world::{Application, Caller, Checked, DEADLINE_MS, Phase, UNREAD, World, transaction_id};
@@ -34,6 +35,7 @@ pub(crate) enum Move {
     Retire(usize),
     Report(usize),
     Sweep(usize),
+    Broker(Step),
     Wait,
     Fault(Fault),
 }
@@ -81,6 +83,7 @@ pub(crate) enum Fault {
     PrepareAndAbandon,
     /// An application prepares while the clock is far ahead, and dies.
     PrepareAhead,
+    Broker(Step),
 }
 
 impl World {
@@ -107,6 +110,7 @@ impl World {
             server.machine.is_suspect() && server.durable == server.log.len(),
             Move::ClearSuspect,
         );
+        moves.extend(self.broker.steps(false).map(Move::Broker));
         moves
     }
 
@@ -133,6 +137,12 @@ impl World {
                 Move::Sweep(at),
             );
         }
+        let scans = self.broker.steps(self.budget.sweeps > 0);
+        moves.extend(
+            scans
+                .filter(|step| matches!(step, Step::List(_)))
+                .map(Move::Broker),
+        );
         moves
     }
 
@@ -189,6 +199,7 @@ impl World {
         if self.setup.has_accidents {
             faults.extend(self.possible_accidents());
         }
+        faults.extend(self.broker.faults().into_iter().map(Fault::Broker));
         faults.into_iter().map(Move::Fault).collect()
     }
 
@@ -215,6 +226,11 @@ impl World {
             Move::Sweep(at) => {
                 self.budget.sweeps = self.budget.sweeps.saturating_sub(1);
                 self.act(at, Event::Sweep(self.now))
+            }
+            Move::Broker(step) => {
+                let begins = matches!(step, Step::List(_));
+                self.budget.sweeps = self.budget.sweeps.saturating_sub(begins.into());
+                self.step_broker(step)
             }
             Move::Wait => {
                 self.budget.waits = self.budget.waits.saturating_sub(1);
@@ -250,7 +266,16 @@ impl World {
         for (database, id) in self.databases.iter_mut().zip(&named).skip(skipped) {
             database.prepare(id.clone());
         }
+        let in_broker = self.setup.has_broker.then(|| branch(100));
+        if self.setup.has_broker {
+            self.coordinate(0, coordinator::Event::Resource(broker::name()))?;
+            let dropped = (fault == Some(&Fault::PrepareTwice)).then(|| branch(200));
+            for id in in_broker.iter().cloned().chain(dropped) {
+                self.broker.branches.entry(id).or_default();
+            }
+        }
         self.applications.push(Application {
+            in_broker,
             phase: if is_ahead { Phase::Gone } else { Phase::Working },
             named,
             has_key: has_key && skipped == 0,
@@ -286,6 +311,9 @@ impl World {
         } else {
             "aborted"
         });
+        if let Some(id) = self.applications[at].in_broker.clone() {
+            self.finish_in_broker(at % 2, &id, decision)?;
+        }
         named
             .iter()
             .enumerate()
@@ -331,6 +359,7 @@ impl World {
                     .ok_or("the branch is not prepared")?
                     .is_manual = true;
             }
+            Fault::Broker(step) => self.step_broker(step)?,
             Fault::Backup => self.backup = Some(self.servers[0].clone()),
             Fault::Restore | Fault::LoseLog => {
                 (self.has_forgotten, self.was_replaced) = (true, true);

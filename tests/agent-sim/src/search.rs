@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use crate::broker::Step;
 use crate::moves::Move;
 use crate::world::{Budget, Checked, Phase, Plant, Setup, World};
 
@@ -20,6 +21,7 @@ pub(crate) fn simulate(
         databases: random.usize(1..=2),
         has_neighbour: random.u8(..4) == 0,
         has_accidents: seed % 2 == 1,
+        has_broker: seed.is_multiple_of(3),
         lists_commits: !seed.is_multiple_of(8),
         plant,
     };
@@ -39,8 +41,10 @@ pub(crate) fn simulate(
         };
         if random.usize(..calm) != 0 {
             let is_rare = |one: &Move| {
-                matches!(one, Move::Wait | Move::Sweep(_) | Move::Report(_))
-                    || matches!(one, Move::Perform(at, _) if *at == slow)
+                matches!(
+                    one,
+                    Move::Wait | Move::Sweep(_) | Move::Report(_) | Move::Broker(Step::List(_))
+                ) || matches!(one, Move::Perform(at, _) if *at == slow)
             };
             moves.retain(|one| !is_rare(one));
         }

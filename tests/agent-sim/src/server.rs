@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use covenant_agent::{Abandoned, BranchId, LostTail};
+use covenant_agent::{Abandoned, BranchId, LostTail, Overdue};
 use covenant_losses::{Claims, LossRecord, Losses};
 use covenant_rules::coordinator::{
     Acknowledged, Archived, Coordinator, DurableState, Effect, Event, Identity, Reply, State, View,
@@ -17,6 +17,8 @@ use crate::world::UNREAD;
 pub(crate) struct Beside {
     pub(crate) lost_tail: LostTail,
     pub(crate) abandoned: Abandoned,
+    /// The last scan of the XA resource.
+    pub(crate) seen: Overdue,
     pub(crate) claims: Claims,
     pub(crate) losses: Losses,
     /// The stored changes of the losses, each with the length of the log before it.

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use clap::ValueEnum;
+use covenant_agent::scan::Listed;
 use covenant_agent::{Agent, BranchId, Event, Overdue, Request, Task};
 use covenant_rules::coordinator::RequestId;
 use covenant_rules::{Decision, Floor, Lineage, Name, Noted, ToCoordinator, TransactionId, UnixMillis};
 
 use crate::accidents::Accidents;
+use crate::broker::Broker;
 use crate::database::Database;
 use crate::server::Server;
 
@@ -72,6 +74,12 @@ pub(crate) enum Plant {
     RefusedAborts,
     /// A21: only the wall clock says when a branch is overdue.
     WallClockOnly,
+    /// X4: a scan rolls back after NOT_FOUND, without a fence.
+    ScanWithoutFence,
+    /// X5: a scan rolls back after UNKNOWN or EXPIRED.
+    ScanGuesses,
+    /// X7: a resource forgets a mismatch before the log has it.
+    ForgetUnrecorded,
 }
 
 /// What stays the same during a run.
@@ -84,6 +92,8 @@ pub(crate) struct Setup {
     pub(crate) has_neighbour: bool,
     /// Whether databases and the log can go back to earlier states, and what else `accidents.rs` offers.
     pub(crate) has_accidents: bool,
+    /// Whether each transaction also has a branch in an XA resource.
+    pub(crate) has_broker: bool,
     /// `false` for a coordinator of a release without inventories.
     pub(crate) lists_commits: bool,
     pub(crate) plant: Option<Plant>,
@@ -146,6 +156,7 @@ pub(crate) struct Application {
     pub(crate) phase: Phase,
     /// The branches that it will name, one for each database.
     pub(crate) named: Vec<BranchId>,
+    pub(crate) in_broker: Option<BranchId>,
     /// Whether it has claimed the run's one key in the first database.
     pub(crate) has_key: bool,
 }
@@ -154,6 +165,7 @@ pub(crate) struct Application {
 pub(crate) enum Caller {
     Application(usize),
     Agent(usize, BranchId),
+    Replica(usize, Listed),
 }
 
 impl Caller {
@@ -169,6 +181,7 @@ pub(crate) struct World {
     pub(crate) now: UnixMillis,
     pub(crate) applications: Vec<Application>,
     pub(crate) databases: Vec<Database>,
+    pub(crate) broker: Broker,
     /// Applications use the first one.
     pub(crate) servers: Vec<Server>,
     pub(crate) backup: Option<Server>,
@@ -198,6 +211,7 @@ impl World {
             now: START,
             applications: Vec::new(),
             databases: vec![Database::default(); setup.databases],
+            broker: Broker::default(),
             servers: servers.collect(),
             backup: None,
             agents: Vec::new(),

@@ -39,7 +39,7 @@ fn expected(path: &str) -> &'static [Role] {
         "GetDatabase" | "ReleaseBranches" | "AbandonTransaction" | "GetDeadlock" | "ReportFailure" => {
             &[Caller, Operator]
         }
-        "StartStoredSaga" => &[Caller, Operator],
+        "StartStoredSaga" | "ScanResource" => &[Caller, Operator],
         "ListDefinitions" | "ListLosses" | "AskDatabases" => &[Viewer, Operator],
         "ListCommits" | "ReportInventory" | "ListUnfinished" | "TakeLookup" | "AnswerLookup" => {
             &[Role::Participant]

@@ -14,6 +14,7 @@ use covenant_client::{Client, Error, from_timestamp, unix_now};
 use covenant_kit::READ_TIMEOUT;
 use covenant_kit::parse::{option, quoted};
 use covenant_operator::databases::evidence::Evidence;
+use covenant_operator::view::database::is_resource;
 use covenant_rules::is_branch_list;
 
 use crate::affected;
@@ -245,6 +246,10 @@ fn replaced(database: &Database, code: &str) -> Option<Difference> {
 fn unavailable(database: &Database) -> Option<Difference> {
     let reported = database.reported.as_ref().and_then(from_timestamp);
     let why = match reported {
+        _ if is_resource(database) && database.problem.is_empty() => match database.connected {
+            true => return None,
+            false => "no replica of the application scans it",
+        },
         None => "its agent has not reported since the coordinator started",
         _ if !database.problem.is_empty() => &database.problem,
         _ if !database.connected => "its agent is disconnected",

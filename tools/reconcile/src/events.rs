@@ -16,7 +16,7 @@ use covenant_kit::READ_TIMEOUT;
 use covenant_kit::exit::Failure;
 use covenant_kit::progress::Progress;
 use covenant_notify::{CHANNELS, EVENT_TYPE, Notification, State, Store};
-use covenant_rules::is_branch_list;
+use covenant_rules::is_list;
 use prost_types::Timestamp;
 
 use crate::difference::Difference;
@@ -171,7 +171,7 @@ impl<'a> Comparison<'a> {
                 legs::of_operation(&branch.operation).is_some_and(|legs| legs::movements(&legs).is_empty());
             // An application's SQL need not be a transfer, and its events are its own choice.
             is_ledger
-                && !is_branch_list(&branch.operation)
+                && !is_list(&branch.operation)
                 && branch.state() != BranchState::ReadOnly
                 && !only_reserves
         };

@@ -3,4 +3,5 @@
 mod leftovers;
 mod lock_waits;
 pub(super) mod lost_commits;
+pub(super) mod scans;
 mod verdicts;

@@ -6,7 +6,7 @@ use covenant_rules::{AbortReason, Lineage, Name, Xid};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::databases::Report;
+use crate::databases::{Report, Resource};
 use crate::driver::{Driver, Pending};
 use crate::transactions::reply::Reported;
 
@@ -21,6 +21,11 @@ impl Driver {
     pub(crate) fn is_connected(&self, name: &Name) -> bool {
         let holder = self.identity(name);
         holder.is_some_and(|lineage| self.machine.is_joined(name, lineage))
+    }
+
+    /// Whether a database's agent has a session, or some replica scans an XA resource.
+    pub(crate) fn is_attended(&self, name: &Name) -> bool {
+        self.is_connected(name) || self.resource(name).is_some_and(Resource::is_scanned)
     }
 
     /// Whether this database's agent has a session, and has reported that it has no problem.
@@ -51,12 +56,16 @@ impl Driver {
         self.get(branch.transaction_id.clone(), Some(branch.created))
     }
 
+    pub(super) fn look_up(&mut self, branch: &BranchId) -> Pending<Reported> {
+        let (sender, pending) = Pending::new();
+        drop(sender.send(self.transaction_of(branch)));
+        pending
+    }
+
     /// Aborts a branch's transaction if it is undecided, or fences its id (A9). Where that is not allowed, it only looks the id up.
     pub(crate) fn sweep(&mut self, name: &Name, branch: &BranchId) -> Result<Pending<Reported>, Status> {
         if !may_fence(&self.machine, self.clock.now(), name, branch) {
-            let (sender, pending) = Pending::new();
-            drop(sender.send(self.transaction_of(branch)));
-            return Ok(pending);
+            return Ok(self.look_up(branch));
         }
         let id = &branch.transaction_id;
         let is_aborting =

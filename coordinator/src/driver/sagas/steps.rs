@@ -4,7 +4,7 @@
 
 use covenant_codec::{fingerprint, fingerprint_with_events, trace};
 use covenant_rules::coordinator::{Execute, Refusal, Reply};
-use covenant_rules::{BRANCH_LIST_PREFIX, OutcomeKind, TransactionId, is_branch_list};
+use covenant_rules::{OutcomeKind, TransactionId, is_list};
 use covenant_saga::{Answer, Call, Event, Key, Work};
 use prost::Message;
 use tonic::Status;
@@ -86,14 +86,9 @@ impl Driver {
                 _ if view.xid.is_none() => return Ok(Some((&*view).into())),
                 _ => known,
             }
-        } else if call
-            .0
-            .branches
-            .iter()
-            .any(|(_, operation)| is_branch_list(operation))
-        {
+        } else if call.0.branches.iter().any(|(_, operation)| is_list(operation)) {
             // The definition has no list, but an appended result can make one.
-            let why = format!("an operation begins with `{BRANCH_LIST_PREFIX}`, which only Execute takes");
+            let why = "an operation begins like a list of branches, which only Execute takes".to_owned();
             return Ok(Some(Answer::Impossible(why)));
         } else {
             // A stop or a full disk is not the step's failure, and costs it no attempt.

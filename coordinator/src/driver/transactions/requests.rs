@@ -37,7 +37,7 @@ impl Driver {
         }
         let before =
             (!events.is_empty()).then(|| (execute.transaction_id.clone(), self.machine.in_progress()));
-        self.step(Event::Execute {
+        let effects = self.decide(Event::Execute {
             request,
             execute,
             known,
@@ -49,6 +49,8 @@ impl Driver {
         {
             self.feed.undecided.begin(xid, events);
         }
+        // With only XA resources, these effects already have the COMMIT record that takes the events.
+        self.perform(effects);
     }
 
     /// Checks that new work is accepted, and returns the archived outcome of the id, if any.

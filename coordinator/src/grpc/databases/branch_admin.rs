@@ -8,7 +8,7 @@ use covenant_agent::xa::{Tag, XaId};
 use covenant_agent::{Undecided, Verdict};
 use covenant_codec::Audited;
 use covenant_proto::v1::{BranchResolution, ResolveDatabaseBranchRequest};
-use covenant_rules::{Name, Operator};
+use covenant_rules::{Decision, Name, Operator};
 use tonic::{Code, Status};
 
 use crate::clock::unix_millis;
@@ -59,7 +59,12 @@ async fn run(handle: Handle, command: Command) -> Result<String, Status> {
     let what = command.consequence(state);
     let tell = move |driver: &mut Driver| {
         let (name, xa_id) = (&command.database, command.id.to_string());
-        let told = driver.databases.agents.command(name, xa_id, command.resolution);
+        let told = match driver.resource_mut(name) {
+            Some(resource) => {
+                (resource.takes_command(name, &xa_id)).map(|()| resource.command(xa_id, command.decision()))
+            }
+            None => driver.databases.agents.command(name, xa_id, command.resolution),
+        };
         told.map_err(|why| not_resolved(why.message()))
     };
     let place = handle.calls.reserve().await.map_err(|_| no_result())?;
@@ -73,7 +78,7 @@ async fn run(handle: Handle, command: Command) -> Result<String, Status> {
 /// The agent may still carry the command out, so there is no ErrorInfo.
 fn no_result() -> Status {
     Status::deadline_exceeded(format!(
-        "the database's agent gave no result, and the coordinator waits at most {RESULT_TIMEOUT:?}. It is unknown \
+        "the database's agent or the application gave no result, and the coordinator waits at most {RESULT_TIMEOUT:?}. It is unknown \
          whether the command was carried out; check with `covenant branch list`"
     ))
 }
@@ -134,7 +139,10 @@ fn check(driver: &mut Driver, command: &Command) -> Result<State, Status> {
             is_own_log,
         )?;
     }
-    driver.databases.agents.takes_command(database)?;
+    match driver.resource_mut(database) {
+        Some(resource) => resource.takes_command(database, &id.to_string())?,
+        None => driver.databases.agents.takes_command(database)?,
+    }
     let report = driver.databases.agents.report(database);
     let reported = report.and_then(|report| report.branch(&id.to_string()));
     let is_cut_off = report.is_some_and(|report| report.branches.len() == MAX_REPORTED_BRANCHES);
@@ -180,16 +188,15 @@ fn check_orphan(id: &XaId) -> Result<(), Status> {
 
 /// An operator may decide only what the coordinator never will.
 fn check_undecided(verdict: Verdict, is_own_log: bool) -> Result<(), Status> {
-    let pending =
-        "its transaction is not decided yet; wait for its deadline, after which the agent aborts it";
+    let pending = "its transaction is not decided yet; wait for its deadline, after which it is aborted";
     let (reason, why) = match verdict {
         Verdict::Commit(_) => (
             "COORDINATOR_SAYS_COMMIT",
-            "its transaction committed with this branch, and the agent commits it as soon as it can",
+            "its transaction committed with this branch, which is committed as soon as possible",
         ),
         Verdict::Rollback => (
             "COORDINATOR_SAYS_ABORT",
-            "its transaction aborted or committed without this branch, and the agent rolls it back as soon as it can",
+            "its transaction aborted or committed without this branch, which is rolled back as soon as possible",
         ),
         Verdict::InProgress => ("COORDINATOR_SAYS_PENDING", pending),
         // A former log's branch cannot commit any more: Execute refuses its list.
@@ -203,6 +210,14 @@ fn check_undecided(verdict: Verdict, is_own_log: bool) -> Result<(), Status> {
 }
 
 impl Command {
+    /// For an XA resource, which has no branch that could be forgotten.
+    fn decision(&self) -> Decision {
+        match self.resolution {
+            BranchResolution::Commit => Decision::Commit,
+            _ => Decision::Abort,
+        }
+    }
+
     fn consequence(&self, state: State) -> String {
         let (id, database) = (&self.id.branch.transaction_id, &self.database);
         let verb = match self.resolution {

@@ -9,12 +9,13 @@ use covenant_net::Peer;
 use covenant_proto::v1::SagaDefinition;
 use covenant_rules::coordinator::Execute;
 use covenant_rules::{
-    BRANCH_LIST_PREFIX, Lineage, MAX_ID_BYTES, Name, OutcomeKind, TransactionId, is_branch_list,
+    BRANCH_LIST_PREFIX, Lineage, MAX_ID_BYTES, Name, OutcomeKind, RESOURCE_LIST_PREFIX, TransactionId,
+    is_list, is_resource_list,
 };
 use tonic::{Code, Status};
 
 use crate::clock::{timestamp, unix_millis};
-use crate::driver::Driver;
+use crate::driver::{Driver, name_in_use};
 use crate::grpc::convert;
 use crate::refusal::{self, invalid};
 
@@ -24,7 +25,7 @@ const MAX_NAMES_AND_LISTS_BYTES: usize = MAX_BRANCHES * MAX_ID_BYTES;
 /// Returns the log that the request's lists name; `None` if it has no list.
 pub(crate) fn check(peer: &Peer, execute: &Execute) -> Result<Option<Lineage>, Status> {
     let (mut log, mut bytes) = (None, 0);
-    for (name, operation) in execute.branches.iter().filter(|(_, one)| is_branch_list(one)) {
+    for (name, operation) in execute.branches.iter().filter(|(_, one)| is_list(one)) {
         peer.require_database(name.as_str())?;
         let first = &read(&execute.transaction_id, name, operation)?[0];
         if first.created != execute.created {
@@ -97,6 +98,7 @@ pub(crate) fn runs(driver: &mut Driver, execute: &Execute, log: Lineage) -> Resu
         return Ok(());
     }
     if log == own && view.outcome == OutcomeKind::NotFound {
+        check_resources(driver, execute)?;
         return driver.claim_keys(execute);
     }
     if log != own {
@@ -114,14 +116,28 @@ pub(crate) fn runs(driver: &mut Driver, execute: &Execute, log: Lineage) -> Resu
     Err(not_run(&cause))
 }
 
+/// The machine refuses these too (X2), but can only say that the participant is unknown.
+fn check_resources(driver: &Driver, execute: &Execute) -> Result<(), Status> {
+    for (name, operation) in &execute.branches {
+        match (is_resource_list(operation), driver.machine.is_resource(name)) {
+            (false, true) => return Err(name_in_use(name, "an XA resource")),
+            (true, false) if driver.identity(name).is_some() => {
+                return Err(name_in_use(name, "a participant or a database's agent"));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 /// Refuses a list outside Execute. Its branches are already prepared under an id and a deadline of their own.
 pub(crate) fn refuse(field: &str, operation: &[u8]) -> Result<(), Status> {
-    if !is_branch_list(operation) {
+    if !is_list(operation) {
         return Ok(());
     }
     let why = format!(
-        "an operation begins with `{BRANCH_LIST_PREFIX}`, which marks a database's list of branches; only Execute \
-         takes such a list"
+        "an operation begins with `{BRANCH_LIST_PREFIX}` or `{RESOURCE_LIST_PREFIX}`, which marks a list of \
+         branches; only Execute takes such a list"
     );
     Err(invalid(field, why))
 }
@@ -195,7 +211,7 @@ mod tests {
             lineage: Some(Lineage(u128::MAX)),
             vote: Some(Vote::Yes),
             forgotten: None,
-            operation: Noted(Some(operation).filter(|one| is_branch_list(one))),
+            operation: Noted(Some(operation).filter(|one| is_list(one))),
         };
         let outcome = Outcome {
             xid: Xid::from_bytes(&[0xff; 40]),

@@ -16,7 +16,7 @@ use tonic::{Code, Request, Response, Status};
 use super::{branch_admin, branch_lists};
 use crate::clock::{timestamp, unix_millis};
 use crate::databases::Report;
-use crate::driver::{Driver, Handle};
+use crate::driver::{Driver, Handle, name_in_use};
 use crate::grpc::operators::admin;
 use crate::grpc::{Rpc, convert, page};
 use crate::refusal::{self, invalid};
@@ -37,6 +37,9 @@ impl DatabaseService for DatabaseApi {
         );
         peer.require_database(name.as_str())?;
         let describe = move |driver: &mut Driver| {
+            if driver.machine.is_resource(&name) {
+                return Err(name_in_use(&name, "an XA resource"));
+            }
             let identity = driver
                 .identity(&name)
                 .ok_or_else(|| driver.databases.agents.unknown(&name))?;
@@ -88,7 +91,7 @@ impl DatabaseService for DatabaseApi {
     async fn list_databases(&self, _: Request<ListDatabasesRequest>) -> Rpc<ListDatabasesResponse> {
         let list = |driver: &mut Driver| {
             let database = |(name, report): (&Name, &Report)| Database {
-                connected: driver.is_connected(name),
+                connected: driver.is_attended(name),
                 problem: driver.database_problem(name).unwrap_or_default().to_owned(),
                 ..report.summary.clone()
             };

@@ -113,6 +113,8 @@ impl LossService for LossApi {
         // An agent that has been away since the start is known only as a participant.
         let names = |driver: &mut Driver| {
             let reporting = driver.databases.agents.reports_from(None).map(|(name, _)| name);
+            // An XA resource has neither proofs nor keys.
+            let reporting = reporting.filter(|name| !driver.machine.is_resource(name));
             Ok(BTreeSet::from_iter(
                 reporting.chain(driver.machine.away()).cloned(),
             ))

@@ -9,3 +9,4 @@ pub(super) mod inventory_service;
 pub(super) mod local_agents;
 pub(super) mod lock_service;
 pub(super) mod loss_service;
+mod resource_service;

@@ -6,7 +6,7 @@ use covenant_rules::{Millis, Name, TransactionId, UnixMillis};
 use tokio::time::Instant;
 
 use super::Needs;
-use crate::databases::{self, DatabaseBranch, State};
+use crate::databases::{self, DatabaseBranch, Resource, State};
 use crate::driver::Driver;
 
 /// The most needs of each code that are listed for databases, so that they leave room for the others.
@@ -18,9 +18,21 @@ const GRACE_MS: Millis = 8_000;
 impl Needs {
     pub(super) fn of_databases(&mut self, driver: &Driver, now: UnixMillis, too_long_ms: Millis) {
         for (name, report) in driver.databases.agents.reports_from(None) {
-            let is_connected = driver.is_connected(name);
+            let (is_connected, resource) = (driver.is_attended(name), driver.resource(name));
+            if let Some(age) = resource.map(Resource::unscanned_for)
+                && age.as_millis() > too_long_ms.max(GRACE_MS).into()
+            {
+                let detail = || {
+                    format!(
+                        "no replica has scanned this XA resource for {} s, so its prepared branches stay as they are. \
+                         Start the application before their outcomes expire",
+                        age.as_secs()
+                    )
+                };
+                self.add_of_database("RESOURCE_NOT_SCANNED", detail, name, "");
+            }
             if let Some(problem) = driver.database_problem(name) {
-                let detail = || match is_connected {
+                let detail = || match is_connected || resource.is_some() {
                     true => problem.to_owned(),
                     false => format!("its agent cannot work: {problem}"),
                 };

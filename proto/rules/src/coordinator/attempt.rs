@@ -10,7 +10,7 @@ use super::times::{BranchTimes, TransactionTimes};
 use crate::timer_queue::TimerQueue;
 use crate::{
     AbortReason, BranchRecord, Fingerprint, Heuristic, Lineage, Millis, Name, Noted, Outcome, ToParticipant,
-    Trace, TransactionId, UnixMillis, Vote, Wait, Xid, is_branch_list,
+    Trace, TransactionId, UnixMillis, Vote, Wait, Xid, is_list,
 };
 
 /// Where a transaction is (section 3).
@@ -67,6 +67,11 @@ impl Branch {
         }
     }
 
+    /// Whether the caller has prepared it in an XA resource (X2).
+    pub(super) fn is_of_resource(&self) -> bool {
+        self.lineage == Some(Lineage::RESOURCE)
+    }
+
     pub(super) fn voted_yes(&self) -> bool {
         self.vote == Some(Vote::Yes)
     }
@@ -105,7 +110,7 @@ impl Branch {
             known.round_trip.smooth(&self.times);
         }
         // An agent needs its list to commit after a restart, however long the tree at its end is.
-        let is_kept = operation.len() <= MAX_SHOWN_BYTES || is_branch_list(&operation);
+        let is_kept = operation.len() <= MAX_SHOWN_BYTES || is_list(&operation);
         self.shown.0 = is_kept.then_some(operation);
     }
 }
@@ -179,7 +184,7 @@ impl Transaction {
 
     pub(super) fn outcome(&self, xid: Xid) -> Outcome {
         let is_small = self.branches.len() <= MAX_KEEPING_BRANCHES;
-        let keeps = |operation: &[u8]| self.aborted.is_none() && (is_small || is_branch_list(operation));
+        let keeps = |operation: &[u8]| self.aborted.is_none() && (is_small || is_list(operation));
         let record = |branch: &Branch| branch.record(keeps);
         Outcome {
             xid,

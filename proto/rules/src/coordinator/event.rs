@@ -3,7 +3,7 @@
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 
-use super::{Execute, Order, RequestId, SessionId, View};
+use super::{Execute, Order, RequestId, ResourceDecided, SessionId, View};
 use crate::orders::Denial;
 use crate::{
     AbortReason, Hello, Lsn, Millis, Name, Operator, Outcome, Quarantined, Record, ToCoordinator,
@@ -84,6 +84,10 @@ pub enum Event {
         /// The id in that request.
         transaction_id: TransactionId,
     },
+    /// A replica of an application has an XA resource under this name (X1).
+    Resource(Name),
+    /// An XA resource has ended a branch by a heuristic decision (X7).
+    ResourceDecided(ResourceDecided),
     /// An archived outcome does not decode. It stays in the archive, and its id and attempt get UNKNOWN (Q5, R3). The
     /// driver reports this before the event that needed the outcome.
     Quarantined(Quarantined),

@@ -69,7 +69,8 @@ impl Coordinator {
             return;
         };
         let holder = self.participants.get(participant).map(|known| known.lineage);
-        let gone = holder != Some(entry.lineage);
+        // A resource has no session, and a scan has it forget the branch (X7).
+        let gone = holder != Some(entry.lineage) || entry.lineage == Lineage::RESOURCE;
         if entry.what == Heuristic::Hazard {
             // A report that arrived meanwhile replaces the hazard, and needs its own FORGET.
             if self.unforced.heuristic(xid, participant).is_none() {

@@ -3,10 +3,10 @@
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 
-use super::{Coordinator, Effect, Execute, Refusal, Reply, RequestId, State, View};
+use super::{Coordinator, Effect, Execute, Member, Refusal, Reply, RequestId, State, View};
 use crate::{
     AbortReason, Fingerprint, Noted, Outcome, OutcomeKind, Record, TransactionId, UnixMillis, UnknownCause,
-    Wait, Xid,
+    Wait, Xid, is_resource_list,
 };
 
 /// What section 7 says about an id, whichever call asks.
@@ -271,7 +271,10 @@ impl Coordinator {
         let (mut holds_too_much, mut owes_too_much) = (false, false);
         for (name, operation) in &mut execute.branches {
             let known = self.participants.get_key_value(name);
-            let Some((shared, known)) = known.filter(|(_, known)| !known.is_retired()) else {
+            // X2: a list for a resource needs no vote, so it must never stand for a participant, nor the reverse.
+            let fits =
+                |known: &Member| !known.is_retired() && known.is_resource() == is_resource_list(operation);
+            let Some((shared, known)) = known.filter(|(_, known)| fits(known)) else {
                 return Err(Refusal::ParticipantUnknown(name.clone()));
             };
             holds_too_much |= known.operation_bytes + operation.len() > max_bytes_of_one;

@@ -101,6 +101,10 @@ impl Member {
         self.lineage == Lineage::NOBODY
     }
 
+    pub(super) fn is_resource(&self) -> bool {
+        self.lineage == Lineage::RESOURCE
+    }
+
     /// Forgets the name's history, so that the next lineage to join is accepted in any state.
     pub(super) fn retire(&mut self) {
         self.starts = Starts::default();

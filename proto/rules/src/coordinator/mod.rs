@@ -27,6 +27,7 @@ mod presumed_commit;
 mod quarantine;
 mod reporters;
 mod request;
+mod resources;
 mod retention;
 mod sessions;
 #[cfg(test)]
@@ -51,6 +52,7 @@ pub use member::SessionId;
 pub use notes::{Moment, Timeline};
 pub use presumed_commit::MAX_COLLECTING;
 pub use request::{Execute, Order, RequestId};
+pub use resources::ResourceDecided;
 pub use retention::Archived;
 pub use sessions::ParticipantView;
 pub use times::MAX_NOTED_RETRIES;
@@ -321,6 +323,8 @@ impl Coordinator {
                 request,
                 transaction_id,
             } => self.caller_left(request, &transaction_id),
+            Event::Resource(name) => self.register_resource(&name),
+            Event::ResourceDecided(decided) => self.resource_decided(&decided),
             Event::Quarantined(quarantined) => self.quarantine.insert(&quarantined),
             Event::Durable(lsn) => self.durable(lsn),
             Event::Tick => {}

@@ -52,10 +52,11 @@ pub struct ParticipantView {
 }
 
 impl Coordinator {
-    /// The participants whose names sort after `after`, or all of them, in order.
+    /// The participants whose names sort after `after`, or all of them, in order. XA resources are left out.
     pub fn participants_after(&self, after: Option<&Name>) -> impl Iterator<Item = ParticipantView> + '_ {
         let from = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.clone()));
         let range = self.participants.range((from, Bound::Unbounded));
+        let range = range.filter(|(_, known)| !known.is_resource());
         range.map(|(name, known)| self.participant_view(name, known))
     }
 
@@ -66,10 +67,11 @@ impl Coordinator {
         known.starts.of(known.lineage)
     }
 
-    /// The names whose holder has no session, sorted.
+    /// The participants whose holder has no session, sorted.
     pub fn away(&self) -> impl Iterator<Item = &Name> {
-        let is_disconnected =
-            |known: &Member| !known.is_retired() && !known.sessions.contains_key(&known.lineage);
+        let is_disconnected = |known: &Member| {
+            !known.is_retired() && !known.is_resource() && !known.sessions.contains_key(&known.lineage)
+        };
         let participants = self.participants.iter();
         participants.filter_map(move |(name, known)| is_disconnected(known).then_some(name))
     }

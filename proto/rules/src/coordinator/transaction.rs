@@ -43,7 +43,12 @@ impl Coordinator {
                 prepares: 0,
                 times: Noted::default(),
             };
-            if let Some(known) = self.participants.get_mut(&branch.participant) {
+            let known = self.participants.get_mut(&branch.participant);
+            if known.as_ref().is_some_and(|known| known.is_resource()) {
+                // X2: the caller has prepared the branch, and will finish it.
+                (branch.lineage, branch.vote) = (Some(Lineage::RESOURCE), Some(Vote::ReadOnly));
+                branch.shown.0 = branch.operation.take();
+            } else if let Some(known) = known {
                 known.owed.insert(xid, ());
                 known.operation_bytes += bytes;
                 self.operation_bytes += bytes;
@@ -77,7 +82,11 @@ impl Coordinator {
         };
         transaction.set_timer(xid, Some(self.now + execute.timeout_ms), &mut self.deadlines);
         self.ids.insert(execute.transaction_id, xid);
+        let has_all_votes = transaction.branches.iter().all(Branch::is_of_resource);
         self.transactions.insert(xid, transaction);
+        if has_all_votes {
+            self.decide_if_all_voted(xid);
+        }
     }
 
     /// C3: sends PREPARE to a participant that joined, unless another lineage was asked before.

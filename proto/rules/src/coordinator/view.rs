@@ -355,6 +355,10 @@ fn heuristic_branch_state(what: Heuristic) -> BranchState {
 /// The state of a branch without a heuristic.
 fn ordinary(branch: &Branch, state: State) -> BranchState {
     match (&branch.vote, state) {
+        // Nobody tells the coordinator how a resource's branch has ended, so it shows the decision (X2).
+        (_, State::Preparing | State::Deciding) if branch.is_of_resource() => BranchState::Prepared,
+        (_, State::Committing | State::Committed) if branch.is_of_resource() => BranchState::Committed,
+        (_, State::Aborting | State::Aborted) if branch.is_of_resource() => BranchState::Aborted,
         (Some(Vote::ReadOnly), _) => BranchState::ReadOnly,
         (Some(Vote::No(_)), _) | (_, State::Aborting | State::Aborted) => BranchState::Aborted,
         (None, State::Preparing | State::Deciding | State::Committing | State::Committed) => {

@@ -8,7 +8,7 @@ pub mod manual;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use covenant_agent::xa::{self, Tag, XaId};
+use covenant_agent::xa::{self, Tag, XaId, is_resource_list};
 use covenant_client::v1::{
     BranchState, Database, DatabaseBranch, DatabaseBranchState as State, DescribeTransactionResponse,
     ListTransactionsRequest, Loss, Outcome, Tree,
@@ -22,6 +22,9 @@ use crate::view;
 
 /// How many ids one call looks up.
 const LOOKED_UP: usize = 256;
+
+/// The detail of an XA resource's branch that no scan lists.
+const NOT_PROVEN: &str = "not proven: an XA resource keeps no record of how its branch ended";
 
 /// Whether a library for SQL branches may have chosen this transaction id.
 pub fn is_sql_id(id: &str) -> bool {
@@ -145,6 +148,7 @@ fn is_acknowledged(branch: &DatabaseBranch, view: &View) -> bool {
     view.branches.iter().any(|one| {
         one.participant == branch.database
             && one.state() == BranchState::Committed
+            && !is_resource_list(&one.operation)
             && listed(&view.transaction_id, &one.participant, &one.operation).contains(&branch.xa_id)
     })
 }
@@ -211,6 +215,12 @@ impl OfTransaction {
                     database: one.participant.clone(),
                     transaction_id: id.to_owned(),
                     xa_id,
+                    detail: if is_resource_list(&one.operation) {
+                        NOT_PROVEN
+                    } else {
+                        ""
+                    }
+                    .to_owned(),
                     ..DatabaseBranch::default()
                 };
                 (branch, view::branch_state(one.state))

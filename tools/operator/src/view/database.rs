@@ -1,6 +1,6 @@
 //! Shows the applications' databases and their branches, as the agents report them.
 
-use covenant_agent::xa::XaId;
+use covenant_agent::xa::{RESOURCE_SERVER, XaId};
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, column};
 use covenant_proto::v1::{Database, DatabaseBranch, DatabaseBranchState as State};
@@ -36,6 +36,11 @@ pub const BRANCHES: &[Column] = &[
     column("DETAIL", "detail").format(escaped),
 ];
 
+/// Whether it is an XA resource, whose branches the application finishes, and no proof confirms.
+pub fn is_resource(one: &Database) -> bool {
+    one.server == RESOURCE_SERVER
+}
+
 /// A database.
 pub fn database(one: &Database) -> Object {
     Object::default()
@@ -47,6 +52,7 @@ pub fn database(one: &Database) -> Object {
         .with("foreign", one.foreign)
         .with("problem", text(&one.problem))
         .with("reported", time(one.reported))
+        .with("proven", !is_resource(one))
 }
 
 /// The word for the state of a branch.
@@ -79,7 +85,7 @@ pub fn sql_id(one: &DatabaseBranch, databases: &[Database]) -> Option<String> {
     let server = text(
         &databases
             .iter()
-            .find(|database| database.name == one.database)?
+            .find(|database| database.name == one.database && !is_resource(database))?
             .server,
     )?;
     let id = XaId::parse(&one.xa_id).filter(|_| !one.transaction_id.is_empty())?;
@@ -94,6 +100,7 @@ pub fn gaps(databases: &[Database]) -> Vec<String> {
     let gap = |one: &Database| {
         let why = match (text(&one.problem), one.connected) {
             (Some(problem), _) => escape(&problem),
+            (None, false) if is_resource(one) => "no replica of the application scans it".to_owned(),
             (None, false) => "its agent is disconnected".to_owned(),
             (None, true) if one.prepared.max(one.findings) + one.foreign > MAX_REPORTED => {
                 format!("its agent reports only the first {MAX_REPORTED}")

@@ -234,6 +234,9 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
         ),
         ("UNDECIDABLE", ..) => in_doubt::ASK_PARTICIPANT.to_owned(),
         ("COMMITS_LOST" | "LOG_REPLACED", ..) => format!("covenant reconcile{endpoint}"),
+        ("DATABASE_UNAVAILABLE", _, name) if need.detail.starts_with("a replica ") => {
+            format!("covenant in-doubt {}{endpoint}", option("--participant", name))
+        }
         ("DATABASE_UNAVAILABLE", ..) => "covenant database check URL".to_owned(),
         (
             "IN_DOUBT_TOO_LONG"
@@ -241,7 +244,8 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
             | "BRANCH_UNDECIDED"
             | "BRANCH_STUCK"
             | "BRANCH_COMMITTED_MANUALLY"
-            | "BRANCH_LOST",
+            | "BRANCH_LOST"
+            | "RESOURCE_NOT_SCANNED",
             _,
             name,
         ) => {

@@ -84,6 +84,7 @@ impl Waits {
                 .databases(READ_TIMEOUT)
                 .await?
                 .into_iter()
+                .filter(|one| !crate::view::database::is_resource(one))
                 .map(|one| one.name),
         );
         if !filter.participant.is_empty() && !silent.iter().any(|name| name == filter.participant) {
