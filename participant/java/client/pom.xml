@@ -70,7 +70,7 @@
             <sourceDirectory>${project.basedir}/../../../proto</sourceDirectory>
           </sourceDirectories>
           <includes>
-            <include>covenant/v1/{action,database,event,history,lock,saga,transaction,types}.proto</include>
+            <include>covenant/v1/{action,database,event,history,lock,resource,saga,transaction,types}.proto</include>
             <include>covenant/ledger/v1/ledger.proto</include>
           </includes>
           <binaryMavenPlugins>

@@ -100,9 +100,7 @@ class KilledTest {
       throws IOException, InterruptedException {
     Path log = Path.of("target/till.log");
     Process till =
-        Processes.java(
-                "-cp",
-                System.getProperty("java.class.path"),
+        Servers.java(
                 Till.class.getName(),
                 "--covenant.endpoint=" + coordinator,
                 "--covenant.timeout=15s",

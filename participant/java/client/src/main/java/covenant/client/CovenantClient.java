@@ -13,6 +13,9 @@ import covenant.v1.FailureServiceGrpc;
 import covenant.v1.Lock.Deadlock;
 import covenant.v1.Lock.GetDeadlockRequest;
 import covenant.v1.LockServiceGrpc;
+import covenant.v1.ResourceOuterClass.ScanResourceRequest;
+import covenant.v1.ResourceOuterClass.ScanResourceResponse;
+import covenant.v1.ResourceServiceGrpc;
 import covenant.v1.Transaction.AbortTransactionRequest;
 import covenant.v1.Transaction.ExecuteRequest;
 import covenant.v1.Transaction.GetTransactionRequest;
@@ -232,6 +235,21 @@ public final class CovenantClient implements AutoCloseable {
     Bounds.printable("the database's name", name, Bounds.MAX_ID_BYTES);
     var request = GetDatabaseRequest.newBuilder().setDatabase(name).build();
     return link.askOnce(DatabaseServiceGrpc.getGetDatabaseMethod(), request, Bounds.nanos(timeout));
+  }
+
+  /**
+   * Reports a scan of an XA resource, and asks which of its branches to finish.
+   *
+   * @throws CovenantException if there is no answer
+   */
+  public ScanResourceResponse scanResource(ScanResourceRequest request, Duration timeout) {
+    return link.ask(ResourceServiceGrpc.getScanResourceMethod(), request, Bounds.nanos(timeout));
+  }
+
+  /** As {@link #scanResource}, but it does not repeat a call that fails. */
+  public ScanResourceResponse scanResourceOnce(ScanResourceRequest request, Duration timeout) {
+    return link.askOnce(
+        ResourceServiceGrpc.getScanResourceMethod(), request, Bounds.nanos(timeout));
   }
 
   /**

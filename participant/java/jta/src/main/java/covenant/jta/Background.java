@@ -96,7 +96,7 @@ final class Background implements AutoCloseable {
     }
   }
 
-  private static ThreadFactory daemons(String name) {
+  static ThreadFactory daemons(String name) {
     return job -> {
       Thread thread = new Thread(job, name);
       thread.setDaemon(true);

@@ -93,6 +93,9 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     return false;
   }
 
+  /** Runs before each statement of the application. */
+  void used() {}
+
   /** Runs before a call that may set a savepoint. */
   void beforeSavepoint() {
     checkLateMark();
@@ -120,6 +123,9 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
    * then ends it after the decision, and a called service rolls it back.
    */
   abstract void prepare(boolean always) throws SQLException;
+
+  /** Runs once all branches are prepared. */
+  void protect() {}
 
   /** Commits in one phase. It throws an SQLException only if the server surely did not commit. */
   abstract void commitAlone() throws SQLException, UnknownOutcomeException;
@@ -171,10 +177,9 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     return lease.connection;
   }
 
-  /** Those of the root are marked, because every commit includes them. */
   synchronized String number() {
     if (number == null) {
-      number = core.child == null ? "ffffff" + Global.randomHex(6) : Global.randomHex(12);
+      number = core.newNumber();
     }
     return number;
   }

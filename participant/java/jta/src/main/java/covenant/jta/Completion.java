@@ -21,6 +21,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.stream.Stream;
 
 /** Ends a transaction: it commits, writes a receipt, or rolls back. */
 final class Completion {
@@ -63,12 +64,12 @@ final class Completion {
     Work work = core.work;
     boolean isRoot = core.child == null;
     boolean needsBranch = !work.events.isEmpty() && !work.namesParticipants();
-    if (needsBranch && isRoot && branches.stream().noneMatch(branch -> branch.isStarted)) {
-      throw state.fail(
-          "NO_BRANCH",
-          "the transaction has events and nothing else; use a database or a participant in it");
+    // The resources prepare and commit the branches of databases that take part through XA.
+    branches.removeIf(branch -> !branch.isStarted || branch instanceof XaBranch);
+    int count = branches.size() + core.resources.size();
+    if (needsBranch && isRoot && count == 0) {
+      throw noBranch();
     }
-    branches.removeIf(branch -> !branch.isStarted);
     if (state.isTest) {
       commitInTurn(branches);
       return;
@@ -81,28 +82,47 @@ final class Completion {
       }
       return;
     }
-    if (branches.size() == 1
+    if (count == 1
         && isRoot
         && !core.hasCalled
         && work.events.isEmpty()
         && !work.namesParticipants()) {
-      commitAlone(branches.get(0));
+      commitAlone(branches, 0);
       return;
     }
     boolean inParallel = setup.committing.incrementAndGet() <= MAX_PARALLEL_COMMITS;
     try {
       Map<String, String> own =
           prepare(branches, needsBranch ? carrier(branches) : null, inParallel);
+      core.resources.listIn(work);
       if (!isRoot) {
         writeReceipt(own);
       } else if (!own.isEmpty() || work.namesParticipants()) {
         execute(request(own, state.root.tree.hasChildren() ? state.root.tree.message() : null));
+      } else if (needsBranch) {
+        throw noBranch();
       }
     } finally {
       setup.committing.decrementAndGet();
     }
     if (isRoot) {
+      pending =
+          Stream.concat(pending.stream(), core.resources.commit().stream()).distinct().toList();
       branches.stream().filter(branch -> branch.isOpen).forEach(Completion::commitReader);
+      checkNoDissent();
+    }
+  }
+
+  private AbortedException noBranch() {
+    return state.fail(
+        "NO_BRANCH",
+        "the transaction has events and nothing else; use a database or a participant in it");
+  }
+
+  void checkNoDissent() throws HeuristicMixedException {
+    String resource = core.resources.dissenter();
+    if (resource != null) {
+      throw heuristic(resource + " has ended its branch against the decision, or may have");
     }
   }
 
@@ -122,20 +142,31 @@ final class Completion {
       throws UnknownOutcomeException, HeuristicMixedException {
     setup.testMode.checkRoom();
     branches.forEach(Branch::checkStatements);
-    for (Branch branch : branches) {
+    for (int at = 0; at < branches.size() + core.resources.size(); at++) {
       try {
-        commitAlone(branch);
+        commitAlone(branches, at);
       } catch (AbortedException e) {
-        if (branch == branches.get(0)) {
+        if (at == 0) {
           throw e;
         }
         String why = "test mode has committed in %s, and then failed with %s";
-        throw new HeuristicMixedException(why.formatted(branches.get(0).name, e.getMessage()));
+        String first = branches.isEmpty() ? "an XA resource" : branches.get(0).name;
+        throw new HeuristicMixedException(why.formatted(first, e.getMessage()));
       }
     }
     setup.testMode.committed(state.id, core.key, core.work);
     if (core.child != null) {
       receipt = Receipts.write(Receipt.newBuilder().setChild(core.child).build());
+    }
+  }
+
+  /** The branches in XA resources are counted after the given ones. */
+  private void commitAlone(List<Branch> branches, int at)
+      throws UnknownOutcomeException, HeuristicMixedException {
+    if (at < branches.size()) {
+      commitAlone(branches.get(at));
+    } else {
+      core.resources.commitAlone(at - branches.size());
     }
   }
 
@@ -163,7 +194,7 @@ final class Completion {
     List<CompletableFuture<Void>> others = new ArrayList<>();
     List<Branch> here = new ArrayList<>();
     for (Branch branch : branches) {
-      boolean isForWorker = inParallel && !here.isEmpty();
+      boolean isForWorker = inParallel && (!here.isEmpty() || core.resources.size() > 0);
       var job =
           isForWorker ? setup.background.start(() -> prepare(branch, branch == carrier)) : null;
       if (job == null) {
@@ -174,10 +205,12 @@ final class Completion {
     }
     try {
       here.forEach(branch -> prepare(branch, branch == carrier));
+      core.resources.prepare();
     } finally {
       // The wait ends at the latest when the connections are cut, soon after the deadline.
       CompletableFuture.allOf(others.toArray(CompletableFuture<?>[]::new)).join();
     }
+    core.branches().forEach(Branch::protect);
     state.checkUnfailed();
     Map<String, String> own = new LinkedHashMap<>();
     for (Branch branch : branches) {
@@ -218,7 +251,10 @@ final class Completion {
 
   private ExecuteRequest request(Map<String, String> own, Tree tree) {
     Global whole = core.whole();
-    namedLog = own.isEmpty() && !core.work.hasLists() ? null : whole.log();
+    namedLog =
+        own.isEmpty() && !core.work.hasLists() && !core.work.hasResourceLists()
+            ? null
+            : whole.log();
     try {
       ExecuteRequest request =
           ExecuteRequest.newBuilder()
@@ -384,6 +420,9 @@ final class Completion {
       if (job != null) {
         rollbacks.add(job);
       }
+    }
+    if (undo) {
+      core.resources.rollBack();
     }
     if (state.isTest) {
       setup.testMode.release(state.id);

@@ -18,6 +18,7 @@ final class Core {
   final Setup setup;
   final State state;
   final Promotion promotion;
+  final Enlistments resources;
 
   /** The work of the root, and of its children that have committed. */
   final Work work;
@@ -43,6 +44,7 @@ final class Core {
     this.work = state.root.work;
     this.child = child;
     this.promotion = new Promotion(this);
+    this.resources = new Enlistments(this);
   }
 
   static Core begin(Setup setup, long firstRunMs, Limits limits) {
@@ -92,6 +94,11 @@ final class Core {
   /** What the branches of a global transaction share. */
   Global whole() {
     return promotion.whole;
+  }
+
+  /** A number for a branch. Those of the root are marked, because every commit includes them. */
+  String newNumber() {
+    return child == null ? "ffffff" + Global.randomHex(6) : Global.randomHex(12);
   }
 
   /** The branch in a database, which borrows its connection at the first use. */

@@ -39,21 +39,71 @@ public final class Covenant implements AutoCloseable {
    * @param name the name of the database's agent
    */
   public CovenantDataSource dataSource(String name, DataSource pool) {
+    return addDatabase(name, pool, null);
+  }
+
+  /**
+   * Wraps a pool of a database that has no agent, so that it takes part as an XA resource.
+   *
+   * @param name as for {@link #resource}
+   * @param connections the data source from which the pool takes its connections
+   */
+  public CovenantDataSource dataSource(String name, DataSource pool, XaConnections connections) {
+    return addDatabase(name, pool, new CovenantResource(checkName(name), connections::link, setup));
+  }
+
+  private synchronized CovenantDataSource addDatabase(
+      String name, DataSource pool, CovenantResource resource) {
+    checkName(name);
+    if (Objects.requireNonNull(pool, "pool") instanceof CovenantDataSource) {
+      throw new IllegalArgumentException(
+          "the pool of " + name + " is wrapped already; give the pool itself");
+    }
+    if (setup.sources.containsKey(name)) {
+      throw new IllegalArgumentException(
+          "the database " + name + " has a data source already; share that one");
+    }
+    checkFree(name);
+    CovenantDataSource source = new CovenantDataSource(name, pool, resource, transactions, setup);
+    if (resource != null) {
+      register(resource);
+    }
+    setup.sources.put(name, source);
+    return source;
+  }
+
+  /**
+   * Registers a resource manager whose XAResources transactions can enlist, and scans it from now
+   * on for branches that a replica has left.
+   *
+   * @param name the same in all replicas, and that of no other resource manager or participant
+   */
+  public synchronized CovenantResource resource(String name, CovenantResource.Connector connector) {
+    checkFree(checkName(name));
+    return register(
+        new CovenantResource(name, Objects.requireNonNull(connector, "connector"), setup));
+  }
+
+  private CovenantResource register(CovenantResource resource) {
+    setup.resources.put(resource.name(), resource);
+    resource.recovery.start();
+    return resource;
+  }
+
+  private static String checkName(String name) {
     if (name == null || !name.matches("[!-~&&[^/]]{1,128}")) {
       throw new IllegalArgumentException(
           "a database is named '%.170s'; give 1 to 128 printable ASCII characters without space and slash"
               .formatted(name));
     }
-    if (Objects.requireNonNull(pool, "pool") instanceof CovenantDataSource) {
+    return name;
+  }
+
+  private void checkFree(String name) {
+    if (setup.names().contains(name)) {
       throw new IllegalArgumentException(
-          "the pool of " + name + " is wrapped already; give the pool itself");
+          name + " is the name of a database or an XA resource already; give each its own");
     }
-    CovenantDataSource source = new CovenantDataSource(name, pool, transactions, setup);
-    if (setup.sources.putIfAbsent(name, source) != null) {
-      throw new IllegalArgumentException(
-          "the database " + name + " has a data source already; share that one");
-    }
-    return source;
   }
 
   /**
@@ -135,7 +185,7 @@ public final class Covenant implements AutoCloseable {
     if (isInTestMode()) {
       return;
     }
-    for (String database : setup.sources.keySet()) {
+    for (String database : setup.names()) {
       setup.background.start(() -> lookUp(database));
     }
   }
@@ -147,7 +197,7 @@ public final class Covenant implements AutoCloseable {
       Background.LOG.log(
           WARNING, "a transaction can use {0} only alone for now: {1}", database, e.getMessage());
       // An application with one database may never get a coordinator.
-      if (setup.sources.size() > 1) {
+      if (setup.names().size() > 1) {
         setup.directory.keepAsking(database);
       }
     }
@@ -162,7 +212,7 @@ public final class Covenant implements AutoCloseable {
   public Map<String, String> checkCoordinator(Duration timeout) {
     Map<String, String> problems = new TreeMap<>();
     long until = System.nanoTime() + timeout.toNanos();
-    for (String database : isInTestMode() ? Set.<String>of() : setup.sources.keySet()) {
+    for (String database : isInTestMode() ? Set.<String>of() : setup.names()) {
       try {
         long leftMs = Math.max(1, Duration.ofNanos(until - System.nanoTime()).toMillis());
         setup.directory.askOnce(database, Duration.ofMillis(leftMs));
@@ -186,6 +236,7 @@ public final class Covenant implements AutoCloseable {
   /** Stops the library's threads. The client and the pools stay open. */
   @Override
   public void close() {
+    setup.resources.values().forEach(resource -> resource.recovery.stop());
     setup.background.close();
   }
 

@@ -17,6 +17,9 @@ public final class CovenantDataSource implements DataSource {
   final String tag;
   final CovenantTransactionManager transactions;
 
+  /** Null unless the database takes part through XA. */
+  final CovenantResource resource;
+
   /**
    * How the sessions of a PostgreSQL pool read strings. It is null until the first has been asked.
    */
@@ -28,7 +31,12 @@ public final class CovenantDataSource implements DataSource {
   private volatile String product;
 
   CovenantDataSource(
-      String name, DataSource pool, CovenantTransactionManager transactions, Setup setup) {
+      String name,
+      DataSource pool,
+      CovenantResource resource,
+      CovenantTransactionManager transactions,
+      Setup setup) {
+    this.resource = resource;
     this.name = name;
     this.tag = Global.tag(name);
     this.pool = pool;
@@ -99,6 +107,9 @@ public final class CovenantDataSource implements DataSource {
   Branch newBranch(Core core, Connection connection, Runnable toOwner) throws SQLException {
     Lease lease = new Lease(connection, setup.background, core.state.leftMs(), toOwner);
     try {
+      if (resource != null) {
+        return new XaBranch(core, this, lease, connection.unwrap(XaConnections.Physical.class));
+      }
       if (product == null) {
         product = productOf(connection.getMetaData());
       }

@@ -172,7 +172,7 @@ public final class CovenantTransaction implements Transaction {
     core.add(
         own(),
         work -> {
-          if (core.setup.sources.containsKey(participant)) {
+          if (core.setup.names().contains(participant)) {
             throw new IllegalArgumentException(
                 participant + " is a database, which takes no operation; use its data source");
           }
@@ -304,6 +304,7 @@ public final class CovenantTransaction implements Transaction {
       complete(outcome, failure);
     }
     if (failure instanceof AbortedException aborted) {
+      completion.checkNoDissent();
       // The rollback may have found a partial effect.
       throw Objects.requireNonNullElse(core.state.partialEffect, aborted);
     }
@@ -435,25 +436,23 @@ public final class CovenantTransaction implements Transaction {
     }
   }
 
-  /** Always refuses, and fails the transaction, because no agent could recover the resource. */
+  /**
+   * Takes what {@link CovenantResource#named} returns. Any other resource is refused and fails the
+   * transaction, because nobody could recover it. A transaction that cannot commit any more throws
+   * RollbackException.
+   */
   @Override
   public boolean enlistResource(XAResource resource) throws SystemException {
     checkActive();
-    String why =
-        "Covenant cannot recover the XAResource %s after a crash; give a database's ordinary pool"
-            + " to Covenant.dataSource, and send messages as events";
-    AbortedException error =
-        core.state.fail("FOREIGN_RESOURCE", why.formatted(resource.getClass().getName()));
-    SystemException refusal = new SystemException(error.getMessage());
-    refusal.initCause(error);
-    throw refusal;
+    core.resources.enlist(resource, getStatus() == STATUS_MARKED_ROLLBACK);
+    return true;
   }
 
-  /** Returns false, because no resource can be enlisted. */
+  /** Returns false if the resource is not enlisted, or if it fails, which fails the transaction. */
   @Override
   public boolean delistResource(XAResource resource, int flag) {
     checkActive();
-    return false;
+    return core.resources.delist(resource, flag);
   }
 
   @Override

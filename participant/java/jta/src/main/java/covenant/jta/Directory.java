@@ -6,12 +6,18 @@ import covenant.client.CovenantClient;
 import covenant.client.CovenantException;
 import covenant.client.RefusedException;
 import covenant.v1.DatabaseOuterClass.GetDatabaseResponse;
+import covenant.v1.ResourceOuterClass.ScanResourceRequest;
+import covenant.v1.ResourceOuterClass.ScanResourceResponse;
 import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Predicate;
 
-/** Caches what the coordinator says about each database, and tells the time by its clock. */
+/**
+ * Caches what the coordinator says about each database and XA resource, and tells the time by its
+ * clock.
+ */
 final class Directory {
   private static final Duration LOOK_UP_TIMEOUT = Duration.ofSeconds(10);
   private static final Duration RENEWAL_TIMEOUT = Duration.ofSeconds(1);
@@ -43,11 +49,13 @@ final class Directory {
   private final Map<String, Entry> entries = new ConcurrentHashMap<>();
 
   private final Background background;
+  private final Predicate<String> isResource;
   private final AtomicBoolean isAsking = new AtomicBoolean();
   private volatile Duration guessTimeout = FIRST_GUESS_TIMEOUT;
   private volatile long guessAt = System.nanoTime();
 
-  Directory(CovenantClient client, Background background) {
+  Directory(CovenantClient client, Background background, Predicate<String> isResource) {
+    this.isResource = isResource;
     this.client = client;
     this.background = background;
   }
@@ -118,7 +126,19 @@ final class Directory {
 
   /** Does not repeat a call that fails at once, so that a stopped coordinator costs no time. */
   Entry askOnce(String database, Duration timeout) {
-    return keep(database, client.getDatabaseOnce(database, timeout));
+    return isResource.test(database)
+        ? keep(database, client.scanResourceOnce(withoutScan(database), timeout))
+        : keep(database, client.getDatabaseOnce(database, timeout));
+  }
+
+  private Entry ask(String database, Duration timeout) {
+    return isResource.test(database)
+        ? keep(database, client.scanResource(withoutScan(database), timeout))
+        : keep(database, client.getDatabase(database, timeout));
+  }
+
+  private static ScanResourceRequest withoutScan(String resource) {
+    return ScanResourceRequest.newBuilder().setResource(resource).build();
   }
 
   /** What the coordinator says about a database. It must name {@code log}, unless that is null. */
@@ -153,9 +173,7 @@ final class Directory {
     long timeoutMs = Math.min(leftMs, (old == null ? LOOK_UP_TIMEOUT : RENEWAL_TIMEOUT).toMillis());
     try {
       Duration timeout = Duration.ofMillis(timeoutMs);
-      return old == null
-          ? keep(database, client.getDatabase(database, timeout))
-          : askOnce(database, timeout);
+      return old == null ? ask(database, timeout) : askOnce(database, timeout);
     } catch (CovenantException e) {
       if (old != null) {
         return old;
@@ -165,6 +183,11 @@ final class Directory {
           ? AbortedException.refused((RefusedException) e)
           : new TransactionAbortedException("COORDINATOR_UNREACHABLE", why, e);
     }
+  }
+
+  Entry keep(String resource, ScanResourceResponse answer) {
+    var about = GetDatabaseResponse.newBuilder().setLog(answer.getLog()).setNow(answer.getNow());
+    return keep(resource, about.build());
   }
 
   private Entry keep(String database, GetDatabaseResponse answer) {

@@ -19,6 +19,7 @@ import java.util.regex.Pattern;
  */
 record Global(String id, long created, long deadline, String log) {
   static final String LIST_PREFIX = "covenant-sql/";
+  static final String RESOURCE_LIST_PREFIX = "covenant-xa/";
   static final long MAX_DURATION_MS = 60_000;
   static final int MAX_LISTED_BRANCHES = 32;
 
@@ -32,6 +33,8 @@ record Global(String id, long created, long deadline, String log) {
           "1 ([0-9a-f]{32}) " + MILLIS + " " + MILLIS + " ([0-9a-f]{32}) ([0-9a-f]{16})");
   private static final Pattern NUMBERS =
       Pattern.compile("( [0-9a-f]{12}){1," + MAX_LISTED_BRANCHES + "}");
+  private static final Pattern RESOURCE_LIST =
+      Pattern.compile("(" + RESOURCE_LIST_PREFIX + "1 \\S+ \\d+ \\d+)" + NUMBERS);
 
   /** The content of the header covenant-context. */
   record Context(Global whole, String child) {}
@@ -88,6 +91,20 @@ record Global(String id, long created, long deadline, String log) {
 
   ByteString writeList(Collection<String> numbers) {
     return ByteString.copyFromUtf8(listHead() + " " + String.join(" ", numbers));
+  }
+
+  ByteString writeResourceList(String number) {
+    return ByteString.copyFromUtf8(
+        listHead().replace(LIST_PREFIX, RESOURCE_LIST_PREFIX) + " " + number);
+  }
+
+  /** One list with the branches of both, or null unless both list an XA resource's branches. */
+  static ByteString joinResourceLists(ByteString one, ByteString other) {
+    String text = other.toString(ISO_8859_1);
+    Matcher found = RESOURCE_LIST.matcher(text);
+    return found.matches() && one.toString(ISO_8859_1).startsWith(found.group(1) + " ")
+        ? one.concat(other.substring(found.end(1)))
+        : null;
   }
 
   /** The numbers in a list, or none unless it is a list of this transaction. */

@@ -185,6 +185,7 @@ final class GuardedCall {
     Scope scope = scope();
     branch.state.checkInnermost(scope);
     scope.tree.used(branch.name);
+    branch.used();
   }
 
   /**

@@ -145,6 +145,7 @@ public final class Nested implements AutoCloseable {
       refusal = failedStatement(branches);
     }
     boolean keeps = wantsCommit && refusal == null;
+    boolean hasUsedResource = !keeps && !ending.isEmpty() && core.resources.failIfUsedIn(scope);
     whenIdle(branches, branch -> branch.leaveChild(scope.depth, keeps));
     List<Scope> aborted = settle(ending, keeps);
     // The parent may want the same rows next. Before the release, that wait would be a deadlock.
@@ -158,7 +159,14 @@ public final class Nested implements AutoCloseable {
         framework.discard();
       }
     } finally {
-      aborted.forEach(one -> one.synchronizations.afterCompletion(STATUS_ROLLEDBACK));
+      for (Scope one : aborted) {
+        if (hasUsedResource) {
+          // A pool takes its session back in such a callback, and the branch is still open.
+          state.root.synchronizations.addAll(one.synchronizations);
+        } else {
+          one.synchronizations.afterCompletion(STATUS_ROLLEDBACK);
+        }
+      }
     }
     return refusal;
   }

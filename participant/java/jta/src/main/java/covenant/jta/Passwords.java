@@ -45,6 +45,13 @@ final class Passwords {
     }
   }
 
+  /** A driver's message, unless it quotes a login. */
+  static String hidden(String said) {
+    return QUOTED_LOGIN.matcher(said).find()
+        ? "the message is left out, because it may show a password"
+        : said;
+  }
+
   private static List<String> piecesIn(String url) {
     List<String> pieces = new ArrayList<>();
     for (Pattern form : IN_URL) {

@@ -7,7 +7,7 @@ import java.sql.SQLException;
  * An ordinary JDBC transaction in a database that has no agent, such as H2. It can be alone in its
  * transaction, or in test mode.
  */
-final class PlainBranch extends Branch {
+sealed class PlainBranch extends Branch permits XaBranch {
   private final String product;
   private boolean wasWritable;
 
@@ -24,19 +24,23 @@ final class PlainBranch extends Branch {
   private AbortedException unsupported() {
     String why =
         "%s is %s, so its transaction can have no second database, key, call or event; use"
-            + " PostgreSQL, MySQL or MariaDB, or in tests the test mode";
+            + " PostgreSQL, MySQL or MariaDB, this database's XADataSource, or in tests the test mode";
     return new TransactionAbortedException("UNSUPPORTED_DATABASE", why.formatted(name, product));
   }
 
   @Override
   void open() throws SQLException {
+    applySettings();
+    turnAutoCommitOff();
+    isOpen = true;
+  }
+
+  void applySettings() throws SQLException {
     applyIsolation();
     if (isReadOnly && !connection().isReadOnly()) {
       wasWritable = true;
       connection().setReadOnly(true);
     }
-    turnAutoCommitOff();
-    isOpen = true;
   }
 
   /** JDBC has no way to limit the wait for a lock. */

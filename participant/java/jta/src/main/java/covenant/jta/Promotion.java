@@ -29,7 +29,10 @@ final class Promotion {
   /** A timeout that applies only once the transaction is global. */
   volatile long timeoutMs = Limits.NONE;
 
+  /** Null if an XAResource came first, or nothing did. */
   private Branch first;
+
+  private String firstName;
   private boolean isUsed;
 
   /** The first use, and the deadline of the global transaction, by System.nanoTime. */
@@ -51,7 +54,7 @@ final class Promotion {
 
   /** Gets a branch ready to open. If it cannot take part, the whole transaction fails. */
   void admit(Branch branch) {
-    if (admitAsFirst(branch)) {
+    if (admitAsFirst(branch, branch.name)) {
       return;
     }
     try {
@@ -71,16 +74,33 @@ final class Promotion {
     }
   }
 
-  private boolean admitAsFirst(Branch branch) {
+  /** The same for a branch in an XA resource. */
+  void admit(String resource) {
+    if (admitAsFirst(null, resource)) {
+      return;
+    }
+    checkNotAlone("the XA resource " + resource);
+    becomeGlobal();
+    try {
+      if (!state.isTest) {
+        entry(resource);
+      }
+    } catch (AbortedException e) {
+      throw state.fail(e);
+    }
+  }
+
+  private boolean admitAsFirst(Branch branch, String name) {
     asking.lock();
     try {
-      if (first != null || state.isGlobal) {
+      if (firstName != null || state.isGlobal) {
         return false;
       }
       noteUse();
       first = branch;
-      if (branch.needsXaIdToOpen()) {
-        whole = wholeBy(setup.directory.guess(branch.name, state.leftMs()));
+      firstName = name;
+      if (branch == null ? !state.isTest : branch.needsXaIdToOpen()) {
+        whole = wholeBy(setup.directory.guess(name, state.leftMs()));
       }
       return true;
     } finally {
@@ -176,7 +196,7 @@ final class Promotion {
               + " this one is older; do less, or raise its timeout to at most 60 s";
       throw new TransactionAbortedException("DEADLINE_EXCEEDED", why.formatted(durationMs()));
     }
-    String database = first == null ? setup.anyDatabase() : first.name;
+    String database = firstName == null ? setup.anyDatabase() : firstName;
     if (whole != null && whole.log().equals(Global.NO_LOG)) {
       setup.directory.lookUp(database, leftMs());
       isWorthRepeating = true;
@@ -217,6 +237,11 @@ final class Promotion {
 
   /** The header covenant-context for a call. */
   String context(String child) {
-    return (state.isTest ? wholeBy(null) : whole).writeContext(child);
+    return wholeOrNone().writeContext(child);
+  }
+
+  /** In test mode it names no log. */
+  Global wholeOrNone() {
+    return state.isTest ? wholeBy(null) : whole;
   }
 }

@@ -10,6 +10,8 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
+import java.util.TreeSet;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentSkipListMap;
 import java.util.concurrent.CopyOnWriteArrayList;
@@ -25,6 +27,9 @@ final class Setup {
   final Directory directory;
   final Failures failures;
   final Map<String, CovenantDataSource> sources = new ConcurrentSkipListMap<>();
+
+  /** A database that takes part through XA is here too. */
+  final Map<String, CovenantResource> resources = new ConcurrentSkipListMap<>();
 
   /** How many transactions are preparing, or waiting for their decision. */
   final AtomicInteger committing = new AtomicInteger();
@@ -42,7 +47,7 @@ final class Setup {
   Setup(CovenantClient client, String keysIn, Limits limits) {
     this.limits = limits;
     this.client = client;
-    this.directory = new Directory(client, background);
+    this.directory = new Directory(client, background, resources::containsKey);
     this.failures = new Failures(client);
     this.keysIn = keysIn;
   }
@@ -57,6 +62,13 @@ final class Setup {
     return source;
   }
 
+  /** The databases and the XA resources. */
+  Set<String> names() {
+    Set<String> all = new TreeSet<>(sources.keySet());
+    all.addAll(resources.keySet());
+    return all;
+  }
+
   /** A database to ask about, when only the coordinator's log and time are needed. */
   String anyDatabase() {
     String known = directory.known();
@@ -64,7 +76,7 @@ final class Setup {
       return known;
     }
     String why = "there is no database; give at least one, or use covenant-client";
-    return sources.keySet().stream()
+    return names().stream()
         .findFirst()
         .orElseThrow(() -> new TransactionAbortedException("DATABASE_UNKNOWN", why));
   }

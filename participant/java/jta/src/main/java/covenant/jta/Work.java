@@ -26,6 +26,8 @@ final class Work {
   private static final int MAX_OPERATIONS = 128;
   private static final int MAX_LISTS_BYTES = 4 << 10;
   private static final ByteString LIST_PREFIX = ByteString.copyFromUtf8(Global.LIST_PREFIX);
+  private static final ByteString RESOURCE_LIST_PREFIX =
+      ByteString.copyFromUtf8(Global.RESOURCE_LIST_PREFIX);
 
   final List<Event> events = new ArrayList<>();
   final Map<String, ByteString> operations = new LinkedHashMap<>();
@@ -41,6 +43,10 @@ final class Work {
     return !received.isEmpty();
   }
 
+  boolean hasResourceLists() {
+    return operations.values().stream().anyMatch(one -> one.startsWith(RESOURCE_LIST_PREFIX));
+  }
+
   void addOperation(String participant, ByteString operation) {
     Bounds.checkOperation(participant, operation);
     if (operation.startsWith(LIST_PREFIX)) {
@@ -49,6 +55,11 @@ final class Work {
           participant);
     }
     if (operations.containsKey(participant)) {
+      ByteString joined = Global.joinResourceLists(operations.get(participant), operation);
+      if (joined != null) {
+        operations.put(participant, joined);
+        return;
+      }
       throw refusal(
           "the transaction already has an operation for %s; combine the two into one", participant);
     }
@@ -69,7 +80,8 @@ final class Work {
   /** Adds work that was checked against this when it was gathered. */
   void addAll(Work other) {
     events.addAll(other.events);
-    operations.putAll(other.operations);
+    other.operations.forEach(
+        (to, operation) -> operations.merge(to, operation, Global::joinResourceLists));
     other.received.forEach(
         (database, numbers) ->
             received.computeIfAbsent(database, name -> new LinkedHashSet<>()).addAll(numbers));

@@ -3,11 +3,43 @@ package covenant.jta;
 import static java.nio.charset.StandardCharsets.US_ASCII;
 
 import java.util.Base64;
+import java.util.HexFormat;
 import java.util.List;
+import java.util.Objects;
+import javax.transaction.xa.Xid;
 
 /** The id of a branch. {@code toString} gives it as operators see it. */
-record XaId(String gtrid, String bqual, long deadline, String number) {
+record XaId(String gtrid, String bqual, long deadline, String number) implements Xid {
   private static final int FORMAT_ID = 0x436F7665;
+
+  /** An id of any program, as the coordinator takes it. */
+  static String textOf(Xid xid) {
+    byte[] global = Objects.requireNonNullElse(xid.getGlobalTransactionId(), new byte[0]);
+    byte[] branch = Objects.requireNonNullElse(xid.getBranchQualifier(), new byte[0]);
+    String text = new String(global, US_ASCII) + "." + new String(branch, US_ASCII);
+    return xid.getFormatId() == FORMAT_ID && text.matches("[0-9a-f.]+")
+        ? text
+        : xid.getFormatId()
+            + ":"
+            + HexFormat.of().formatHex(global)
+            + ":"
+            + HexFormat.of().formatHex(branch);
+  }
+
+  @Override
+  public int getFormatId() {
+    return FORMAT_ID;
+  }
+
+  @Override
+  public byte[] getGlobalTransactionId() {
+    return gtrid.getBytes(US_ASCII);
+  }
+
+  @Override
+  public byte[] getBranchQualifier() {
+    return bqual.getBytes(US_ASCII);
+  }
 
   /** The id in PREPARE TRANSACTION, without quotes. */
   String forPostgres() {

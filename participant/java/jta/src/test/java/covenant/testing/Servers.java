@@ -1,9 +1,13 @@
 package covenant.testing;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.fail;
 
+import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.net.URI;
+import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.ResultSet;
@@ -67,6 +71,28 @@ public final class Servers {
     } catch (SQLException e) {
       throw new IllegalStateException(text, e);
     }
+  }
+
+  /** Runs the covenant command against the coordinator, and returns all that it prints. */
+  public static String command(String... arguments) {
+    List<String> words = new ArrayList<>(List.of(variable("TEST_COMMAND")));
+    words.addAll(List.of(arguments));
+    try {
+      Process process = new ProcessBuilder(words).redirectErrorStream(true).start();
+      return new String(process.getInputStream().readAllBytes(), UTF_8);
+    } catch (IOException e) {
+      throw new UncheckedIOException(e);
+    }
+  }
+
+  /** A JVM that starts fast, with the class path of this one. */
+  public static ProcessBuilder java(String... arguments) {
+    String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
+    List<String> words =
+        new ArrayList<>(List.of(java, "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"));
+    words.addAll(List.of("-cp", System.getProperty("java.class.path")));
+    words.addAll(List.of(arguments));
+    return new ProcessBuilder(words).redirectErrorStream(true);
   }
 
   /** Replaces a table. */

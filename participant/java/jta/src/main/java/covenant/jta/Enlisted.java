@@ -1,0 +1,162 @@
+package covenant.jta;
+
+import static java.lang.System.Logger.Level.DEBUG;
+import static java.lang.System.Logger.Level.WARNING;
+
+import covenant.v1.Types.Heuristic;
+import jakarta.transaction.HeuristicMixedException;
+import javax.transaction.xa.XAException;
+import javax.transaction.xa.XAResource;
+
+/** One branch in an XA resource. */
+final class Enlisted {
+  enum Phase {
+    NEW,
+    ACTIVE,
+    SUSPENDED,
+    IDLE,
+    PREPARED,
+    DONE
+  }
+
+  final CovenantResource resource;
+  final XAResource xa;
+  final XaId id;
+
+  /** Whether every use is known, so that {@link #usedIn} is exact. */
+  final boolean isWatched;
+
+  volatile Phase phase = Phase.NEW;
+  volatile Scope usedIn;
+
+  /** A call has failed, so its connection should not serve another transaction. */
+  volatile boolean isSpoilt;
+
+  /** The resource has ended it against the decision, or may have. */
+  volatile boolean isAgainst;
+
+  private final State state;
+
+  Enlisted(CovenantResource.Named named, XaId id, State state) {
+    this.resource = named.resource();
+    this.xa = named.own();
+    this.isWatched = named.isWatched();
+    this.id = id;
+    this.state = state;
+  }
+
+  void start() {
+    int flags =
+        switch (phase) {
+          case SUSPENDED -> XAResource.TMRESUME;
+          case IDLE -> XAResource.TMJOIN;
+          default -> XAResource.TMNOFLAGS;
+        };
+    // A call that fails may still have started the branch, which must then be rolled back.
+    phase = Phase.ACTIVE;
+    try {
+      xa.start(id, flags);
+    } catch (XAException | RuntimeException e) {
+      throw fail("start", e);
+    }
+  }
+
+  void end(int flags) {
+    if (phase != Phase.ACTIVE && phase != Phase.SUSPENDED) {
+      return;
+    }
+    phase = flags == XAResource.TMSUSPEND ? Phase.SUSPENDED : Phase.IDLE;
+    try {
+      xa.end(id, flags);
+    } catch (XAException | RuntimeException e) {
+      if (flags != XAResource.TMFAIL || !XaErrors.isRollback(e)) {
+        throw fail("end", e);
+      }
+    }
+  }
+
+  void prepare() {
+    try {
+      int vote = xa.prepare(id);
+      // Only a known vote leaves the branch out of the commit.
+      phase = vote == XAResource.XA_RDONLY ? Phase.DONE : Phase.PREPARED;
+    } catch (XAException | RuntimeException e) {
+      phase = XaErrors.isRollback(e) ? Phase.DONE : phase;
+      throw fail("prepare", e);
+    }
+  }
+
+  void commitAlone() throws UnknownOutcomeException, HeuristicMixedException {
+    end(XAResource.TMSUCCESS);
+    try {
+      xa.commit(id, true);
+      phase = Phase.DONE;
+    } catch (XAException | RuntimeException e) {
+      isSpoilt = true;
+      Heuristic what = XaErrors.heuristic(e);
+      String said = resource.name() + " did not confirm the commit (" + XaErrors.describe(e) + ")";
+      if (what == null) {
+        throw new UnknownOutcomeException("CONNECTION_LOST", state.id, said, e);
+      }
+      phase = Phase.DONE;
+      if (what == Heuristic.HEURISTIC_MIXED || what == Heuristic.HEURISTIC_HAZARD) {
+        resource.recovery.note(id, e);
+        throw new HeuristicMixedException(said + ", and only a part may have taken effect");
+      }
+      if (!XaErrors.isRollback(e)) {
+        Recovery.forget(xa, id);
+      }
+      if (what == Heuristic.HEURISTIC_ABORT) {
+        throw fail("commit", e);
+      }
+    }
+  }
+
+  /** Returns false if the branch may still be prepared. A scan then finishes it. */
+  boolean finish(boolean commits) {
+    Exception error = resource.recovery.finish(xa, id, commits);
+    isSpoilt |= error != null;
+    isAgainst = XaErrors.heuristic(error) != null;
+    if (error != null && phase == Phase.PREPARED && !isAgainst) {
+      // XAER_NOTA is usual if another replica's scan was faster.
+      Background.LOG.log(
+          XaErrors.has(error, XAException.XAER_NOTA) ? DEBUG : WARNING,
+          "the branch {0} in {1} is left to the scans: {2}",
+          id,
+          resource.name(),
+          XaErrors.describe(error));
+    }
+    boolean isOver = error == null || isAgainst;
+    phase = isOver || !commits ? Phase.DONE : phase;
+    return isOver;
+  }
+
+  /** It never throws, because the other branches must roll back too. */
+  void rollBack() {
+    if (phase == Phase.DONE) {
+      return;
+    }
+    if (phase == Phase.ACTIVE || phase == Phase.SUSPENDED) {
+      try {
+        xa.end(id, XAResource.TMFAIL);
+      } catch (XAException | RuntimeException e) {
+        Background.LOG.log(DEBUG, "ending a branch that is rolled back", e);
+      }
+    }
+    finish(false);
+    if (isAgainst) {
+      String why = resource.name() + " has committed its branch by itself, or may have";
+      state.failPartly("HEURISTIC", why, null);
+    }
+  }
+
+  private AbortedException fail(String call, Exception error) {
+    isSpoilt = true;
+    String why = "%s failed in %s: %s".formatted(call, resource.name(), XaErrors.describe(error));
+    return state.fail(
+        XaErrors.has(error, XAException.XA_RBDEADLOCK)
+                || XaErrors.has(error, XAException.XA_RBTRANSIENT)
+            ? new ConflictException(why, error)
+            : new TransactionAbortedException("RESOURCE_ERROR", why, error));
+  }
+}

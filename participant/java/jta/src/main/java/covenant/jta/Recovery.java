@@ -1,0 +1,280 @@
+package covenant.jta;
+
+import static java.lang.System.Logger.Level.DEBUG;
+import static java.lang.System.Logger.Level.INFO;
+import static java.lang.System.Logger.Level.WARNING;
+
+import covenant.client.CovenantException;
+import covenant.v1.ResourceOuterClass.ListedBranch;
+import covenant.v1.ResourceOuterClass.ResourceScan;
+import covenant.v1.ResourceOuterClass.ScanResourceRequest;
+import covenant.v1.ResourceOuterClass.ScanResourceResponse;
+import covenant.v1.Types.Heuristic;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.Comparator;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import javax.transaction.xa.XAException;
+import javax.transaction.xa.XAResource;
+import javax.transaction.xa.Xid;
+
+/**
+ * Scans one XA resource: it tells the coordinator what recover() lists, and carries out the answer.
+ * It decides nothing itself (protocol.md, section 17).
+ */
+final class Recovery {
+  private static final Duration PERIOD = Duration.ofSeconds(2);
+  private static final Duration ANSWER_TIMEOUT = Duration.ofSeconds(5);
+  private static final int MAX_LISTED = 1_000;
+
+  /** The last failure to finish a branch. */
+  private record Note(Xid xid, Exception error) {}
+
+  /** A prepared branch whose own connection waits for its end, and what frees that connection. */
+  private record Held(Enlisted branch, Runnable release) {}
+
+  private final String name;
+  private final Setup setup;
+  private final ScanConnection connection;
+  private final Thread thread;
+  private final Map<String, Note> notes = new ConcurrentHashMap<>();
+  private final Map<String, Held> held = new ConcurrentHashMap<>();
+
+  /** What was logged last; null while the scans work. */
+  private String problem;
+
+  Recovery(String name, CovenantResource.Connector connector, Setup setup) {
+    this.name = name;
+    this.setup = setup;
+    this.connection = new ScanConnection(connector);
+    this.thread = Background.daemons("covenant-scan-" + name).newThread(this::run);
+  }
+
+  void start() {
+    thread.start();
+  }
+
+  void stop() {
+    thread.interrupt();
+  }
+
+  /**
+   * Keeps a branch's connection until the branch has ended. H2 rolls a prepared branch back when
+   * its connection is closed, and MariaDB lets no other connection finish it before that.
+   */
+  void hold(Enlisted branch, Runnable release) {
+    held.put(branch.id.toString(), new Held(branch, release));
+  }
+
+  void note(Xid xid, Exception error) {
+    if (XaErrors.heuristic(error) != null) {
+      String what = "{0} has ended the branch {1} by a heuristic decision: {2}";
+      Background.LOG.log(WARNING, what, name, XaId.textOf(xid), XaErrors.describe(error));
+    } else if (notes.size() >= MAX_LISTED) {
+      return;
+    }
+    // A later error must not hide a heuristic decision.
+    notes.merge(
+        XaId.textOf(xid),
+        new Note(xid, error),
+        (old, next) -> XaErrors.heuristic(old.error) == null ? next : old);
+  }
+
+  /** Commits or rolls back. Returns null if the branch has ended in that way, or else the error. */
+  Exception finish(XAResource xa, Xid xid, boolean commits) {
+    try {
+      if (commits) {
+        xa.commit(xid, false);
+      } else {
+        xa.rollback(xid);
+      }
+      return null;
+    } catch (XAException | RuntimeException e) {
+      Heuristic due = commits ? Heuristic.HEURISTIC_COMMIT : Heuristic.HEURISTIC_ABORT;
+      if (XaErrors.heuristic(e) != due) {
+        note(xid, e);
+        return e;
+      }
+      if (!XaErrors.isRollback(e)) {
+        forget(xa, xid);
+      }
+      return null;
+    }
+  }
+
+  /** If this fails, the resource goes on listing the branch, and a scan tries again. */
+  static void forget(XAResource xa, Xid xid) {
+    try {
+      xa.forget(xid);
+    } catch (XAException | RuntimeException e) {
+      Background.LOG.log(DEBUG, "a resource did not forget " + XaId.textOf(xid), e);
+    }
+  }
+
+  private void run() {
+    try {
+      while (true) {
+        Thread.sleep(PERIOD.toMillis());
+        if (setup.testMode == null) {
+          scanWhileItHelps();
+        }
+      }
+    } catch (InterruptedException e) {
+      connection.drop();
+    }
+  }
+
+  /** A second scan shows operators the result at once, and H2 rolls back one branch per scan. */
+  private void scanWhileItHelps() throws InterruptedException {
+    try {
+      Set<String> before;
+      Set<String> done = Set.of();
+      do {
+        before = done;
+        done = scan();
+      } while (!done.isEmpty() && (before.isEmpty() || !done.containsAll(before)));
+      log(null);
+    } catch (InterruptedException e) {
+      throw e;
+    } catch (CovenantException e) {
+      log("the coordinator gave no answer: " + e.getMessage());
+    } catch (Exception e) {
+      connection.drop();
+      log(XaErrors.describe(e));
+      try {
+        ask(ResourceScan.newBuilder().setProblem(problem));
+      } catch (CovenantException unanswered) {
+        Background.LOG.log(DEBUG, "the coordinator did not hear of a failed scan", unanswered);
+      }
+    }
+  }
+
+  private void log(String now) {
+    if (now != null && problem == null && !thread.isInterrupted()) {
+      String what = "the prepared branches of {0} cannot be recovered for now: {1}";
+      Background.LOG.log(WARNING, what, name, now);
+    } else if (now == null && problem != null) {
+      Background.LOG.log(INFO, "the scans of {0} work again", name);
+    }
+    problem = now;
+  }
+
+  /** Returns the ids that it was told to finish. */
+  private Set<String> scan() throws Exception {
+    // Only what was prepared before the listing can be missed in it.
+    List<String> known = new ArrayList<>(held.keySet());
+    known.addAll(notes.keySet());
+    XAResource xa = connection.resource();
+    Map<String, Xid> listed = connection.call("recover()", () -> list(xa));
+    for (String id : known) {
+      if (!listed.containsKey(id)) {
+        release(id);
+        notes.computeIfPresent(
+            id, (key, old) -> XaErrors.heuristic(old.error) == null ? null : old);
+      }
+    }
+    // Some resources do not list a branch that they have rolled back by themselves.
+    notes.forEach(
+        (id, note) -> {
+          if (XaErrors.heuristic(note.error) != null) {
+            listed.putIfAbsent(id, note.xid);
+          }
+        });
+    ScanResourceResponse answer = ask(report(listed.keySet()));
+    Map<String, Boolean> commits = new HashMap<>();
+    answer.getCommitList().forEach(id -> commits.put(id, true));
+    answer.getRollBackList().forEach(id -> commits.put(id, false));
+    commits.keySet().retainAll(listed.keySet());
+    List<String> ids = new ArrayList<>(commits.keySet());
+    // A call that always hangs must not always come first.
+    Collections.shuffle(ids);
+    for (String id : ids) {
+      finishListed(xa, listed.get(id), commits.get(id));
+    }
+    for (String id : answer.getForgetList()) {
+      Note note = notes.remove(id);
+      if (note != null) {
+        connection.run("forget()", () -> forget(xa, note.xid));
+      }
+    }
+    return commits.keySet();
+  }
+
+  private static Map<String, Xid> list(XAResource xa) throws XAException {
+    Map<String, Xid> listed = new HashMap<>();
+    // A driver may return the branches in parts, or all of them at every call.
+    int flags = XAResource.TMSTARTRSCAN;
+    while (add(xa.recover(flags), listed)) {
+      flags = XAResource.TMNOFLAGS;
+    }
+    add(xa.recover(XAResource.TMENDRSCAN), listed);
+    return listed;
+  }
+
+  private static boolean add(Xid[] part, Map<String, Xid> listed) {
+    int before = listed.size();
+    for (Xid xid : part == null ? new Xid[0] : part) {
+      listed.put(XaId.textOf(xid), xid);
+    }
+    return listed.size() > before;
+  }
+
+  private ResourceScan.Builder report(Set<String> listed) {
+    List<String> ids = new ArrayList<>(listed);
+    // Beyond the limit, branches that wait for an operator must not hide the others for ever.
+    Collections.shuffle(ids);
+    String tag = "." + Global.tag(name) + ".";
+    ids.sort(Comparator.comparing(id -> !id.contains(tag)));
+    ResourceScan.Builder scan = ResourceScan.newBuilder();
+    for (String id : ids.subList(0, Math.min(ids.size(), MAX_LISTED))) {
+      ListedBranch.Builder branch = scan.addBranchesBuilder().setXaId(id);
+      Note note = notes.get(id);
+      if (note != null) {
+        branch.setError("%.400s".formatted(XaErrors.describe(note.error)));
+      }
+      if (note != null && XaErrors.heuristic(note.error) != null) {
+        branch.setHeuristic(XaErrors.heuristic(note.error));
+      }
+    }
+    return scan;
+  }
+
+  private ScanResourceResponse ask(ResourceScan.Builder scan) {
+    var request = ScanResourceRequest.newBuilder().setResource(name).setScan(scan).build();
+    ScanResourceResponse answer = setup.client.scanResource(request, ANSWER_TIMEOUT);
+    // So an idle listener, which needs an XA id for every poll, never has to ask.
+    setup.directory.keep(name, answer);
+    return answer;
+  }
+
+  private void finishListed(XAResource xa, Xid xid, boolean commits) throws Exception {
+    String id = XaId.textOf(xid);
+    String what = commits ? "commit()" : "rollback()";
+    Held own = held.get(id);
+    // Its own connection may be dead, so after a failure the two connections take turns.
+    if (own != null && !own.branch.isSpoilt) {
+      own.branch.isSpoilt = true;
+      if (connection.call(what, () -> finish(own.branch.xa, own.branch.id, commits)) == null) {
+        own.branch.isSpoilt = false;
+        own.branch.phase = Enlisted.Phase.DONE;
+        release(id);
+        return;
+      }
+    }
+    if (connection.call(what, () -> finish(xa, xid, commits)) != null && own != null) {
+      own.branch.isSpoilt = false;
+    }
+  }
+
+  private void release(String id) {
+    Held own = held.remove(id);
+    if (own != null && setup.background.start(own.release) == null) {
+      held.put(id, own);
+    }
+  }
+}
