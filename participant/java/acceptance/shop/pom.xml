@@ -9,7 +9,23 @@
     <version>0.1.4</version>
   </parent>
   <artifactId>acceptance-shop</artifactId>
-  <description>The application and its tests. It depends on no transaction manager.</description>
+  <description>Two applications and their tests. They depend on no transaction manager.</description>
+
+  <dependencies>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-artemis</artifactId>
+    </dependency>
+    <dependency>
+      <groupId>org.messaginghub</groupId>
+      <artifactId>pooled-jms</artifactId>
+    </dependency>
+    <!-- The tests of the other modules start a broker. -->
+    <dependency>
+      <groupId>org.apache.artemis</groupId>
+      <artifactId>artemis-jakarta-server</artifactId>
+    </dependency>
+  </dependencies>
 
   <build>
     <plugins>

@@ -17,7 +17,7 @@ import org.springframework.context.annotation.Primary;
 
 /** Agroal pools, because the wrapper of Narayana's starter needs XA JOIN, which MariaDB lacks. */
 @Configuration(proxyBeanMethods = false)
-class NarayanaDataSources {
+public class NarayanaDataSources {
   private static final int POOL_SIZE = 10;
 
   private final TransactionManager transactions;

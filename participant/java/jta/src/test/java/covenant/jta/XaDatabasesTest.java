@@ -11,8 +11,6 @@ import covenant.client.CovenantClient;
 import covenant.testing.Servers;
 import covenant.testing.Tap;
 import java.io.IOException;
-import java.net.InetAddress;
-import java.net.ServerSocket;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.ResultSet;
@@ -36,25 +34,18 @@ class XaDatabasesTest extends WithItems {
   private static final String ENDPOINT = Servers.variable("COVENANT_ENDPOINT");
 
   @TempDir static Path directory;
-  private static int port;
+  private static final int PORT = Servers.freePort();
   private static Process h2;
 
   @BeforeAll
-  static void choosePort() throws IOException {
-    try (ServerSocket free = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
-      port = free.getLocalPort();
-    }
-    startH2();
-  }
-
-  private static void startH2() throws IOException {
+  static void startH2() throws IOException {
     h2 =
         Servers.java(
                 "-Dh2.bindAddress=127.0.0.1",
                 "org.h2.tools.Server",
                 "-tcp",
                 "-tcpPort",
-                "" + port,
+                "" + PORT,
                 "-ifNotExists",
                 "-baseDir",
                 directory.toString())
@@ -73,7 +64,7 @@ class XaDatabasesTest extends WithItems {
       return new MariaDbDataSource(Servers.jdbcUrl("OTHER_STOCK_URL"));
     }
     JdbcDataSource source = new JdbcDataSource();
-    source.setURL("jdbc:h2:tcp://127.0.0.1:" + port + "/legacy;WRITE_DELAY=0");
+    source.setURL("jdbc:h2:tcp://127.0.0.1:" + PORT + "/legacy;WRITE_DELAY=0");
     return source;
   }
 

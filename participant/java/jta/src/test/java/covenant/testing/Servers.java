@@ -6,6 +6,8 @@ import static org.junit.jupiter.api.Assertions.fail;
 
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
 import java.net.URI;
 import java.nio.file.Path;
 import java.sql.Connection;
@@ -56,7 +58,7 @@ public final class Servers {
   /** Runs a statement in "orders" or "stock", and returns the first column of its rows. */
   public static synchronized List<String> sql(String database, String text) {
     try {
-      if (!CONNECTIONS.containsKey(database)) {
+      if (!CONNECTIONS.containsKey(database) || CONNECTIONS.get(database).isClosed()) {
         String url = jdbcUrl(database.equals("orders") ? "ORDERS_URL" : "STOCK_URL");
         CONNECTIONS.put(database, DriverManager.getConnection(url));
       }
@@ -80,6 +82,15 @@ public final class Servers {
     try {
       Process process = new ProcessBuilder(words).redirectErrorStream(true).start();
       return new String(process.getInputStream().readAllBytes(), UTF_8);
+    } catch (IOException e) {
+      throw new UncheckedIOException(e);
+    }
+  }
+
+  /** For a server that must keep its port across restarts. */
+  public static int freePort() {
+    try (ServerSocket free = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
+      return free.getLocalPort();
     } catch (IOException e) {
       throw new UncheckedIOException(e);
     }

@@ -43,13 +43,15 @@ import org.springframework.util.ReflectionUtils;
     // The packages of Spring Boot 4, and those of Spring Boot 3.
     beforeName = {
       "org.springframework.boot.jdbc.autoconfigure.DataSourceAutoConfiguration",
+      "org.springframework.boot.jdbc.autoconfigure.XADataSourceAutoConfiguration",
       "org.springframework.boot.transaction.jta.autoconfigure.JtaAutoConfiguration",
       "org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration",
+      "org.springframework.boot.autoconfigure.jdbc.XADataSourceAutoConfiguration",
       "org.springframework.boot.autoconfigure.transaction.jta.JtaAutoConfiguration"
     })
 @ConditionalOnBooleanProperty(name = "spring.jta.enabled", matchIfMissing = true)
 @EnableConfigurationProperties({CovenantProperties.class, Wiring.class})
-@Import({DatabaseBeans.class, Processors.class, Health.class})
+@Import({DatabaseBeans.class, Processors.class, XaWrappers.class, Health.class})
 public final class CovenantAutoConfiguration {
   static final String COVENANT = "covenant";
   static final String JPA = "org.springframework.orm.jpa.JpaTransactionManager";
@@ -98,7 +100,7 @@ public final class CovenantAutoConfiguration {
     pools.byName.forEach(
         (name, pool) -> {
           if (!DatabaseBeans.isReplaced(beans, name)) {
-            covenant.dataSource(name, pool);
+            XaPools.add(covenant, Wiring.of(environment), name, pool);
           }
         });
     return covenant;

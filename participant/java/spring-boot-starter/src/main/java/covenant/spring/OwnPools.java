@@ -190,7 +190,7 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
   }
 
   private Object wrap(String database, DataSource pool) {
-    CovenantDataSource ours = beans.getBean(Covenant.class).dataSource(database, pool);
+    CovenantDataSource ours = XaPools.add(beans.getBean(Covenant.class), wiring, database, pool);
     return Proxies.around(
         pool,
         (Proxies.OfPool)

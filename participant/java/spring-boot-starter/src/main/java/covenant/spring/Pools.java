@@ -24,7 +24,7 @@ final class Pools implements AutoCloseable {
           DatabaseDriver.MARIADB, "org.mariadb.jdbc:mariadb-java-client",
           DatabaseDriver.MYSQL, "com.mysql:mysql-connector-j");
 
-  private static final String FIRST_POOL = "spring.datasource.hikari";
+  static final String FIRST_POOL = "spring.datasource.hikari";
 
   final Map<String, HikariDataSource> byName = new LinkedHashMap<>();
 
@@ -40,7 +40,8 @@ final class Pools implements AutoCloseable {
       if (name.equals(first)) {
         binder.bind(FIRST_POOL, Bindable.ofInstance(pool));
       }
-      configure(pool, "covenant.databases." + name, properties.databases().get(name));
+      boolean isXa = Wiring.of(environment).xa().contains(name);
+      configure(pool, "covenant.databases." + name, properties.databases().get(name), isXa);
       byName.put(name, pool);
     }
     if (first == null
@@ -52,10 +53,14 @@ final class Pools implements AutoCloseable {
   }
 
   private static void configure(
-      HikariDataSource pool, String prefix, CovenantProperties.Database database) {
-    pool.setJdbcUrl(database.url());
-    pool.setUsername(database.username());
-    pool.setPassword(database.password());
+      HikariDataSource pool, String prefix, CovenantProperties.Database database, boolean isXa) {
+    if (isXa) {
+      pool.setDataSource(XaPools.connectionsOf(prefix, database));
+    } else {
+      pool.setJdbcUrl(database.url());
+      pool.setUsername(database.username());
+      pool.setPassword(database.password());
+    }
     if (database.hikari() != null) {
       try {
         new Binder(new MapConfigurationPropertySource(database.hikari()))
@@ -73,7 +78,7 @@ final class Pools implements AutoCloseable {
             prefix + ".hikari has a wrong name or value in " + names + "; see HikariCP's settings");
       }
     }
-    if (pool.getDriverClassName() == null) {
+    if (!isXa && pool.getDriverClassName() == null) {
       pool.setDriverClassName(driverOf(prefix + ".url", database.url()));
     }
   }

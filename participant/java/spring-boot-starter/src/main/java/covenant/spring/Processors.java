@@ -10,6 +10,7 @@ import org.springframework.beans.factory.support.RootBeanDefinition;
 import org.springframework.context.annotation.ImportBeanDefinitionRegistrar;
 import org.springframework.core.env.Environment;
 import org.springframework.core.type.AnnotationMetadata;
+import org.springframework.transaction.jta.JtaTransactionManager;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.function.SingletonSupplier;
 
@@ -46,7 +47,10 @@ final class Processors implements ImportBeanDefinitionRegistrar {
           registry,
           JmsListeners.class,
           () ->
-              new JmsListeners(Wiring.adoptsPools(environment), beans.getBean(OwnManagers.class)));
+              new JmsListeners(
+                  Wiring.adoptsPools(environment),
+                  beans.getBean(OwnManagers.class),
+                  () -> forListeners(transactions)));
     }
     if (has("org.springframework.web.servlet.DispatcherServlet")) {
       define(registry, FailedRequests.class, FailedRequests::new);
@@ -57,6 +61,15 @@ final class Processors implements ImportBeanDefinitionRegistrar {
     if (has("liquibase.integration.spring.SpringLiquibase")) {
       define(registry, Migrations.OfLiquibase.class, Migrations.OfLiquibase::new);
     }
+  }
+
+  private JtaTransactionManager forListeners(Supplier<CovenantTransactionManager> transactions) {
+    if (Wiring.of(environment).broker() == null) {
+      return null;
+    }
+    SpringTransactions manager = new SpringTransactions(transactions.get());
+    manager.behaveLikeLocalManagers(beans);
+    return manager;
   }
 
   private static boolean has(String type) {

@@ -13,6 +13,9 @@ import org.springframework.util.ClassUtils;
 
 /** Refuses to send or receive a message inside a transaction, because no rollback undoes that. */
 final class Senders implements BeanPostProcessor {
+  /** Marks a connection factory whose sessions join transactions. */
+  interface Joining {}
+
   /** The objects on the way from a connection factory to a send or a receive. */
   private static final Pattern JMS_OBJECT =
       Pattern.compile(
@@ -21,6 +24,9 @@ final class Senders implements BeanPostProcessor {
 
   private static final Pattern TEMPLATE_CALL =
       Pattern.compile("(send|convert|correlationConvert|receive|execute|invoke).*");
+
+  private static final String THROUGH_XA =
+      ". A broker with XA takes part if you set covenant.broker";
 
   private static final String FOR_REPLIES =
       ". For a listener's reply, as with @SendTo, take the transaction manager off the listener's"
@@ -36,7 +42,9 @@ final class Senders implements BeanPostProcessor {
 
   @Override
   public Object postProcessAfterInitialization(Object bean, String name) {
-    if (!allowed.contains("jms") && Proxies.is(bean, "jakarta.jms.ConnectionFactory")) {
+    if (!allowed.contains("jms")
+        && !(bean instanceof Joining)
+        && Proxies.is(bean, "jakarta.jms.ConnectionFactory")) {
       return Proxies.around(bean, call -> guarded(call.getMethod(), call.proceed(), false));
     }
     String broker =
@@ -56,13 +64,17 @@ final class Senders implements BeanPostProcessor {
         });
   }
 
+  static boolean leadsToMessages(Method method) {
+    return JMS_OBJECT.matcher(method.getReturnType().getName()).matches();
+  }
+
   /**
    * Guards the result of a JMS method.
    *
    * @param isInTransacted whether the method belongs to a transacted session
    */
   private Object guarded(Method origin, Object target, boolean isInTransacted) throws Exception {
-    if (target == null || !JMS_OBJECT.matcher(origin.getReturnType().getName()).matches()) {
+    if (target == null || !leadsToMessages(origin)) {
       return target;
     }
     Method transacted = ClassUtils.getMethodIfAvailable(origin.getReturnType(), "getTransacted");
@@ -80,7 +92,7 @@ final class Senders implements BeanPostProcessor {
           if (name.equals("send")
               || name.equals("publish")
               || (name.startsWith("receive") && !isTransacted)) {
-            refuseInTransaction("jms", isTransacted ? FOR_REPLIES : "");
+            refuseInTransaction("jms", THROUGH_XA + (isTransacted ? FOR_REPLIES : ""));
           }
           Object result = AopUtils.invokeJoinpointUsingReflection(target, method, arguments);
           return result == target ? proxy : guarded(method, result, isTransacted);

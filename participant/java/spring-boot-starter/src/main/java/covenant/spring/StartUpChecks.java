@@ -25,7 +25,8 @@ final class StartUpChecks implements SmartInitializingSingleton {
     var dataSources = context.getBeansOfType(DataSource.class);
     Covenant covenant = context.getBean(Covenant.class);
     Collection<CovenantDataSource> ours = covenant.dataSources();
-    if (ours.isEmpty()) {
+    Wiring wiring = context.getBean(Wiring.class);
+    if (ours.isEmpty() && (wiring.broker() == null || !dataSources.isEmpty())) {
       if (dataSources.isEmpty() && Wiring.adoptsPools(context.getEnvironment())) {
         // A test has left out the database.
         return;
@@ -36,6 +37,7 @@ final class StartUpChecks implements SmartInitializingSingleton {
     }
     List<String> names = ours.stream().map(CovenantDataSource::name).toList();
     checkNamed("covenant.keys-in", context.getBean(CovenantProperties.class).keysIn(), names);
+    wiring.xa().forEach(name -> checkNamed("a name in covenant.xa", name, names));
     if (context.getBeansOfType(PlatformTransactionManager.class).values().stream()
         .noneMatch(context.getBean(OwnManagers.class)::isOurs)) {
       throw new IllegalStateException(
@@ -47,7 +49,7 @@ final class StartUpChecks implements SmartInitializingSingleton {
         (name, bean) -> {
           // The beans behind a router or a proxy get a check of their own.
           boolean isAllowed =
-              context.getBean(Wiring.class).outside().contains(name)
+              wiring.outside().contains(name)
                   || ScopedProxyUtils.isScopedTarget(name)
                   || ours.stream().anyMatch(source -> bean == source.pool())
                   || leadsOnlyTo(

@@ -14,9 +14,18 @@ import org.springframework.core.env.Environment;
  *     that exists only inside a router is named as BEAN/KEY.
  * @param outside What may take effect at once, even inside a transaction: the names of DataSource
  *     beans, and 'jms', 'kafka' or 'rabbit'.
+ * @param xa The databases that have no agent, and take part through their XADataSource.
+ * @param broker A name for the JMS broker that Spring Boot configures, which then takes part
+ *     through XA. All replicas must give the same one.
+ * @param brokerPool Settings of the broker's JmsPoolXAConnectionFactory, such as max-connections.
  */
 @ConfigurationProperties(CovenantProperties.PREFIX)
-record Wiring(@DefaultValue Map<String, String> beans, @DefaultValue Set<String> outside) {
+record Wiring(
+    @DefaultValue Map<String, String> beans,
+    @DefaultValue Set<String> outside,
+    @DefaultValue Set<String> xa,
+    String broker,
+    Map<String, String> brokerPool) {
   static Wiring of(Environment environment) {
     return Binder.get(environment).bindOrCreate(CovenantProperties.PREFIX, Wiring.class);
   }
