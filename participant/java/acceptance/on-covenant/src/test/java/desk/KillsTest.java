@@ -30,6 +30,13 @@ class KillsTest {
           "in the listener", "before prepare", "after prepare", "before commit", "after commit");
   private static final List<String> VICTIMS =
       List.of("database", "coordinator", "replica", "broker");
+  private static final List<String> CRASH_POINTS =
+      List.of(
+          "c.execute.received",
+          "c.votes.all",
+          "c.commit.appended",
+          "c.commit.forced",
+          "c.acks.all");
   private static final int MESSAGES_PER_KILL = 100;
 
   /** The pause between two scans, and time for a busy machine. */
@@ -62,13 +69,16 @@ class KillsTest {
     startReplica(0);
     startReplica(1);
     awaitOutput(1, "the desk is open");
+    boolean isAll = "all".equals(System.getenv("KILLS"));
     for (int victim = 0; victim < VICTIMS.size(); victim++) {
-      boolean isAll = "all".equals(System.getenv("KILLS"));
-      for (String step : isAll ? STEPS : List.of(STEPS.get(2 + (victim + 1) / 2 % 2))) {
+      for (String step : isAll ? STEPS : List.of(STEPS.get(2 + victim / 2))) {
         stopAt(step, MESSAGES_PER_KILL);
         killAndRestart(VICTIMS.get(victim));
         System.out.printf("killed the %s %s%n", VICTIMS.get(victim), step);
       }
+    }
+    for (String point : isAll ? CRASH_POINTS : List.of("c.commit.forced")) {
+      crashCoordinatorAt(point);
     }
     aReplicaNeverComesBack();
 
@@ -80,6 +90,25 @@ class KillsTest {
     assertEquals(all, broker.browse("answers"));
     assertEquals(all, DeskTests.rows());
     System.out.printf("%d messages each have one row and one answer%n", sent);
+  }
+
+  private void crashCoordinatorAt(String point) throws IOException {
+    kill(coordinator);
+    startCoordinator("--crash-at=" + point);
+    Servers.await(
+        "the coordinator has crashed at " + point,
+        () -> {
+          sendUnlessWaiting();
+          return !coordinator.isAlive();
+        });
+    startCoordinator();
+    System.out.println("crashed the coordinator at " + point);
+  }
+
+  private void sendUnlessWaiting() {
+    if (broker.browse("questions").isEmpty()) {
+      send(MESSAGES_PER_KILL / 5);
+    }
   }
 
   private void aReplicaNeverComesBack() throws IOException {
@@ -107,9 +136,7 @@ class KillsTest {
     Servers.await(
         "a transaction has stopped " + step,
         () -> {
-          if (count(0, "stopped ") == stops && broker.browse("questions").isEmpty()) {
-            send(messages / 5);
-          }
+          sendUnlessWaiting();
           return count(0, "stopped ") > stops;
         });
     send(messages - sent % messages);
@@ -177,6 +204,7 @@ class KillsTest {
         Servers.java(
                 Replica.class.getName(),
                 "--spring.config.name=desk",
+                "--spring.data.jpa.repositories.enabled=false",
                 "--spring.autoconfigure.exclude=org.springframework.boot.hibernate.autoconfigure.HibernateJpaAutoConfiguration",
                 "--spring.artemis.broker-url=" + broker.url(),
                 "--orders-jdbc-url=" + Servers.jdbcUrl("ORDERS_URL"),
