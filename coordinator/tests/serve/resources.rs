@@ -1,8 +1,11 @@
 //! Tests the answers to scans of XA resources, and what operators see of them (protocol.md, section 17).
 
 use covenant_agent::xa::{self, RESOURCE_SERVER, Tag, XaId};
+use covenant_proto::v1::loss_service_client::LossServiceClient;
 use covenant_proto::v1::operate_request::Order;
+use covenant_proto::v1::participant_service_client::ParticipantServiceClient;
 use covenant_proto::v1::resource_service_client::ResourceServiceClient;
+use tokio_stream::StreamExt;
 use tonic_types::StatusExt;
 
 use crate::agents::*;
@@ -135,7 +138,8 @@ const NOTHING: [Vec<String>; 3] = [Vec::new(), Vec::new(), Vec::new()];
 async fn a_scan_is_told_to_finish_only_what_is_decided_and_its_own() {
     let (coordinator, mut orders) = start_with_broker().await;
     let [committed, dead] = [coordinator.overdue(1).await, coordinator.overdue(2).await];
-    let (dropped, young) = (sibling(&committed), coordinator.begin(3).await);
+    let (dropped, mut young) = (sibling(&committed), coordinator.begin(3).await);
+    young.number |= xa::ROOT_BITS;
     let mut request = commit_of(&committed);
     request.branches.push(in_broker(&committed));
     let answer = coordinator.send(request);
@@ -170,6 +174,17 @@ async fn a_scan_is_told_to_finish_only_what_is_decided_and_its_own() {
     // A decided branch need not wait for its deadline, once its owner has had time to finish it.
     coordinator.commit_in_broker(&young).await.unwrap();
     eventually(async || (coordinator.scan(&[listed(&young)]).await[0] == [text(&young)]).then_some(())).await;
+    let abandoned = coordinator.begin(4).await;
+    let transaction_id = abandoned.transaction_id.to_string();
+    coordinator
+        .databases()
+        .abandon_transaction(AbandonTransactionRequest { transaction_id })
+        .await
+        .unwrap();
+    assert_eq!(
+        coordinator.scan(&[listed(&abandoned)]).await[1],
+        [text(&abandoned)]
+    );
     let error = "XAER_RMFAIL".to_owned();
     coordinator
         .scan(&[ListedBranch {
@@ -243,6 +258,10 @@ async fn a_name_is_either_a_resource_or_a_participant() {
         reason(&coordinator.database(BROKER).await.unwrap_err()),
         "NAME_IN_USE"
     );
+    let mut participants = ParticipantServiceClient::new(coordinator.channel.clone());
+    let hello = tokio_stream::iter([coordinator.hello(BROKER, 1)]).chain(tokio_stream::pending());
+    let mut frames = participants.join(hello).await.unwrap().into_inner();
+    assert_eq!(reason(&frames.message().await.unwrap_err()), "NAME_IN_USE");
     coordinator.stop().await;
 }
 
@@ -290,7 +309,7 @@ async fn a_mismatch_is_stored_before_the_resource_may_forget_it() {
 
 #[tokio::test]
 async fn an_operator_decides_only_what_the_log_cannot() {
-    let (coordinator, _orders) = start_with_broker().await;
+    let (coordinator, orders) = start_with_broker().await;
     let (young, mut old) = (coordinator.begin(1).await, coordinator.begin(2).await);
     (old.created, old.deadline) = (old.created - 60_000, old.created - 30_000);
     let both = [listed(&young), listed(&old)];
@@ -302,6 +321,18 @@ async fn an_operator_decides_only_what_the_log_cannot() {
         .resolve_in_broker(&young, BranchResolution::Commit)
         .await;
     assert_eq!(reason(&refused.unwrap_err()), "COORDINATOR_SAYS_PENDING");
+
+    drop(orders);
+    let mut losses = LossServiceClient::new(coordinator.channel.clone());
+    let evidence = losses
+        .ask_databases(AskDatabasesRequest {
+            xa_ids: vec![text(&old)],
+        })
+        .await;
+    assert_eq!(
+        evidence.unwrap().into_inner().databases[0].problem,
+        "an XA resource keeps no proofs"
+    );
 
     let heuristic = Heuristic::Abort.into();
     let rolled_back = [ListedBranch {

@@ -60,6 +60,10 @@ impl Abandoned {
         }
     }
 
+    pub(crate) fn has(&self, id: &TransactionId) -> bool {
+        self.ids.contains(id)
+    }
+
     /// Judges a branch of the database `name` by the view of its transaction, `uptime` after the coordinator's start.
     #[must_use]
     pub fn judge(
@@ -74,7 +78,7 @@ impl Abandoned {
             _ if branch.log != machine.lineage() => Leftover::Keep,
             Verdict::Rollback => Leftover::Release,
             Verdict::Undecided(Undecided::NotFound)
-                if self.ids.contains(&branch.transaction_id) && !is_too_early(machine, uptime) =>
+                if self.has(&branch.transaction_id) && !is_too_early(machine, uptime) =>
             {
                 Leftover::Fence
             }

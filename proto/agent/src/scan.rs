@@ -9,11 +9,13 @@ use covenant_rules::coordinator::{Coordinator, View};
 use covenant_rules::{Decision, Heuristic, Millis, Name, UnixMillis};
 
 use crate::branch::BranchId;
-use crate::fencing::may_fence;
+use crate::fencing::{Abandoned, may_fence};
 use crate::overdue::Overdue;
 use crate::verdict::{Undecided, Verdict};
+use crate::xa::is_of_root;
 
-/// A branch that has been listed for less time is most likely being finished by the replica that prepared it.
+/// A root's branch that has been listed for less time is most likely being finished by the replica that prepared it.
+/// A called service never learns the decision, so its branches need not wait.
 const OWNERS_TIME_MS: Millis = 1_000;
 
 /// A branch that a resource lists, and the heuristic decision that it has reported for it.
@@ -48,19 +50,20 @@ pub enum Instruction {
 /// X4: the question about each branch of the resource `name`. `seen` remembers that resource's last scan.
 pub fn questions(
     (machine, name): (&Coordinator, &Name),
-    seen: &mut Overdue,
+    (seen, abandoned): (&mut Overdue, &Abandoned),
     listed: &[Listed],
     (now, uptime): (UnixMillis, Millis),
 ) -> Vec<Question> {
     let branches = listed.iter().map(|(branch, _)| branch.clone());
     let overdue = BTreeSet::from_iter(seen.among(branches, now, uptime));
     let question = |(branch, heuristic): &Listed| {
-        let is_over = overdue.contains(branch) || heuristic.is_some();
+        let is_over =
+            overdue.contains(branch) || heuristic.is_some() || abandoned.has(&branch.transaction_id);
         if branch.log != machine.lineage() && !machine.durable_state().former.contains(&branch.log) {
             Question::Foreign
         } else if is_over && may_fence(machine, uptime, name, branch) {
             Question::Fence
-        } else if is_over || seen.age(branch, uptime) >= OWNERS_TIME_MS {
+        } else if is_over || !is_of_root(branch) || seen.age(branch, uptime) >= OWNERS_TIME_MS {
             Question::LookUp
         } else {
             Question::Wait

@@ -114,7 +114,8 @@ impl World {
         let listed = self.broker.replicas[at].listing.take().unwrap_or_default();
         self.coordinate(0, Event::Resource(name()))?;
         let server = &mut self.servers[0];
-        let (seen, times) = (&mut server.beside.0.seen, (self.now, self.now - server.started));
+        let (beside, times) = (&mut server.beside.0, (self.now, self.now - server.started));
+        let seen = (&mut beside.seen, &beside.abandoned);
         let questions = scan::questions((&server.machine, &name()), seen, &listed, times);
         for (one, question) in listed.into_iter().zip(questions) {
             let (transaction_id, created) = (one.0.transaction_id.clone(), Some(one.0.created));

@@ -95,8 +95,9 @@ impl Driver {
         let read = Vec::from_iter(given.iter().map(read));
         let own = Vec::from_iter(read.iter().flatten().cloned());
         let seen = &mut self.databases.resources.entry(name.clone()).or_default().seen;
+        let known = (seen, &self.databases.abandoned);
         let times = (unix_millis(), self.clock.now());
-        let mut questions = scan::questions((&self.machine, name), seen, &own, times).into_iter();
+        let mut questions = scan::questions((&self.machine, name), known, &own, times).into_iter();
         let ask = |(given, listed): (ListedBranch, Option<Listed>)| {
             let listed = listed.and_then(|listed| Some((listed, questions.next()?)));
             let answer = listed

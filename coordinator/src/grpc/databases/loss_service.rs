@@ -113,8 +113,6 @@ impl LossService for LossApi {
         // An agent that has been away since the start is known only as a participant.
         let names = |driver: &mut Driver| {
             let reporting = driver.databases.agents.reports_from(None).map(|(name, _)| name);
-            // An XA resource has neither proofs nor keys.
-            let reporting = reporting.filter(|name| !driver.machine.is_resource(name));
             Ok(BTreeSet::from_iter(
                 reporting.chain(driver.machine.away()).cloned(),
             ))
@@ -133,14 +131,15 @@ impl LossService for LossApi {
 async fn ask(handle: &Handle, name: Name, lookup: Lookup) -> Result<DatabaseEvidence, Status> {
     let database = name.to_string();
     let add = move |driver: &mut Driver| {
-        let is_there = driver.is_connected(&name);
-        is_there
-            .then(|| driver.databases.lookups.add(name, lookup))
-            .transpose()
+        Ok(match driver.is_connected(&name) {
+            true => Ok(driver.databases.lookups.add(name, lookup)?),
+            false if driver.machine.is_resource(&name) => Err("an XA resource keeps no proofs"),
+            false => Err("it is not connected"),
+        })
     };
     let problem = match handle.call(add).await? {
-        None => "it is not connected".to_owned(),
-        Some(answer) => match tokio::time::timeout(LOOKUP_TIMEOUT, answer).await {
+        Err(why) => why.to_owned(),
+        Ok(answer) => match tokio::time::timeout(LOOKUP_TIMEOUT, answer).await {
             Ok(Ok(evidence)) => return Ok(evidence),
             _ => format!(
                 "its agent did not answer within {LOOKUP_TIMEOUT:?}; it may be busy, or an older version"

@@ -65,6 +65,11 @@ fn of_control(machine: &Coordinator, control: &Control) -> Vec<Consequence> {
             "stops reporting the corrupt records that name no attempt; the transactions that they may belong to \
              stay UNKNOWN",
         ),
+        Control::Retire(name) if machine.is_resource(name) => (
+            Some(name),
+            "is no longer listed until a replica scans it again; the branches that `covenant in-doubt` shows for it \
+             stay prepared",
+        ),
         Control::Retire(name) if is_busy(name) => (
             Some(name),
             "loses its name; undecided transactions with it abort, and its committed branches become hazards, \

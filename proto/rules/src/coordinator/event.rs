@@ -210,6 +210,8 @@ pub enum JoinRefusal {
     RolledBack,
     /// The bound `max_participants` is reached.
     TooManyParticipants,
+    /// An XA resource has the name, and its branches could no longer be finished (X1).
+    Resource,
 }
 
 /// A problem that operators should know about. Its code is stable.

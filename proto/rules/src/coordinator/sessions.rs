@@ -224,6 +224,9 @@ impl Coordinator {
             let full = self.participants.len() >= self.limits.max_participants;
             return full.then_some(JoinRefusal::TooManyParticipants);
         };
+        if known.is_resource() {
+            return Some(JoinRefusal::Resource);
+        }
         let same = known
             .sessions
             .get(&hello.lineage)

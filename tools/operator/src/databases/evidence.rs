@@ -101,7 +101,7 @@ impl Evidence {
             Action::Abort | Action::Commit
                 if !has_committed && names.is_empty() && self.silence().is_some() =>
             {
-                let why = format!("{known}; try again when it is back, or name the transaction");
+                let why = format!("{known}; name the transaction, or try again if that database comes back");
                 return row.result = refused("PARTICIPANT_SILENT", why);
             }
             Action::Abort => {

@@ -11,6 +11,8 @@ import covenant.jta.Errors;
 import covenant.spring.WithCoordinator;
 import covenant.testing.Servers;
 import covenant.testing.Tap;
+import io.micrometer.core.instrument.binder.MeterBinder;
+import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
 import jakarta.jms.Connection;
 import jakarta.jms.ConnectionFactory;
 import jakarta.jms.JMSContext;
@@ -22,6 +24,7 @@ import java.util.List;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.jms.core.JmsTemplate;
 import org.springframework.test.context.DynamicPropertyRegistry;
 import org.springframework.test.context.DynamicPropertySource;
 
@@ -81,6 +84,23 @@ class DeskOnCovenantTest extends DeskTests {
           });
     }
     assertAnswered(List.of("joined"));
+  }
+
+  @Test
+  void aTransactedTemplateJoinsWithoutAnErrorAfterTheCommit(
+      @Autowired MeterBinder covenantCallbackMetrics) {
+    var registry = new SimpleMeterRegistry();
+    covenantCallbackMetrics.bindTo(registry);
+    double before = registry.get("covenant.callbacks.failed").functionCounter().count();
+    JmsTemplate transacted = new JmsTemplate(connections);
+    transacted.setSessionTransacted(true);
+    inTransaction(
+        () -> {
+          transacted.convertAndSend("answers", "pen");
+          jdbc.update("INSERT INTO question VALUES ('pen')");
+        });
+    assertAnswered(List.of("pen"));
+    assertEquals(before, registry.get("covenant.callbacks.failed").functionCounter().count());
   }
 
   @Test

@@ -124,9 +124,6 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
    */
   abstract void prepare(boolean always) throws SQLException;
 
-  /** Runs once all branches are prepared. */
-  void protect() {}
-
   /** Commits in one phase. It throws an SQLException only if the server surely did not commit. */
   abstract void commitAlone() throws SQLException, UnknownOutcomeException;
 

@@ -65,6 +65,7 @@ final class Completion {
     boolean isRoot = core.child == null;
     boolean needsBranch = !work.events.isEmpty() && !work.namesParticipants();
     // The resources prepare and commit the branches of databases that take part through XA.
+    viaXa().forEach(XaBranch::checkStatements);
     branches.removeIf(branch -> !branch.isStarted || branch instanceof XaBranch);
     int count = branches.size() + core.resources.size();
     if (needsBranch && isRoot && count == 0) {
@@ -90,6 +91,8 @@ final class Completion {
       commitAlone(branches, 0);
       return;
     }
+    // Only a scan finishes the branch that a called service has in a resource.
+    List<String> ofServices = work.resources();
     boolean inParallel = setup.committing.incrementAndGet() <= MAX_PARALLEL_COMMITS;
     try {
       Map<String, String> own =
@@ -97,6 +100,7 @@ final class Completion {
       core.resources.listIn(work);
       if (!isRoot) {
         writeReceipt(own);
+        core.resources.hurryScans();
       } else if (!own.isEmpty() || work.namesParticipants()) {
         execute(request(own, state.root.tree.hasChildren() ? state.root.tree.message() : null));
       } else if (needsBranch) {
@@ -107,10 +111,19 @@ final class Completion {
     }
     if (isRoot) {
       pending =
-          Stream.concat(pending.stream(), core.resources.commit().stream()).distinct().toList();
+          Stream.of(pending, ofServices, core.resources.commit())
+              .flatMap(List::stream)
+              .distinct()
+              .toList();
       branches.stream().filter(branch -> branch.isOpen).forEach(Completion::commitReader);
       checkNoDissent();
     }
+  }
+
+  private Stream<XaBranch> viaXa() {
+    return core.branches().stream()
+        .filter(one -> one.isStarted && one instanceof XaBranch)
+        .map(XaBranch.class::cast);
   }
 
   private AbortedException noBranch() {
@@ -210,7 +223,7 @@ final class Completion {
       // The wait ends at the latest when the connections are cut, soon after the deadline.
       CompletableFuture.allOf(others.toArray(CompletableFuture<?>[]::new)).join();
     }
-    core.branches().forEach(Branch::protect);
+    viaXa().forEach(XaBranch::protect);
     state.checkUnfailed();
     Map<String, String> own = new LinkedHashMap<>();
     for (Branch branch : branches) {
@@ -252,7 +265,7 @@ final class Completion {
   private ExecuteRequest request(Map<String, String> own, Tree tree) {
     Global whole = core.whole();
     namedLog =
-        own.isEmpty() && !core.work.hasLists() && !core.work.hasResourceLists()
+        own.isEmpty() && !core.work.hasLists() && core.work.resources().isEmpty()
             ? null
             : whole.log();
     try {

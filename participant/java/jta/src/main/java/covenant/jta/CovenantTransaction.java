@@ -91,7 +91,7 @@ public final class CovenantTransaction implements Transaction {
     core.setIsolation(level);
   }
 
-  /** Makes all databases refuse writes. Call it before the first is used. */
+  /** Makes the databases with an agent refuse writes. Call it before the first is used. */
   public void setReadOnly() {
     core.setReadOnly();
   }

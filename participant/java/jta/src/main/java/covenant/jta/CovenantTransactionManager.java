@@ -199,6 +199,9 @@ public final class CovenantTransactionManager
 
   @Override
   public void resume(Transaction suspended) throws InvalidTransactionException {
+    if (suspended != null && suspended == getTransaction()) {
+      return;
+    }
     if (getTransaction() != null) {
       throw new IllegalStateException(
           "this thread is in " + getTransaction() + "; suspend it first");

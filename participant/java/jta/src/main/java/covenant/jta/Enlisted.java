@@ -19,12 +19,18 @@ final class Enlisted {
     DONE
   }
 
+  /**
+   * Without this flag, Oracle merges the branches of one transaction, and all but one vote
+   * read-only. The work of a dropped call would then commit with its caller.
+   */
+  private static final int ORACLE_LOOSE = 0x10000;
+
   final CovenantResource resource;
   final XAResource xa;
   final XaId id;
 
   /** Whether every use is known, so that {@link #usedIn} is exact. */
-  final boolean isWatched;
+  volatile boolean isWatched;
 
   volatile Phase phase = Phase.NEW;
   volatile Scope usedIn;
@@ -50,7 +56,7 @@ final class Enlisted {
         switch (phase) {
           case SUSPENDED -> XAResource.TMRESUME;
           case IDLE -> XAResource.TMJOIN;
-          default -> XAResource.TMNOFLAGS;
+          default -> isOracles(xa.getClass()) ? ORACLE_LOOSE : XAResource.TMNOFLAGS;
         };
     // A call that fails may still have started the branch, which must then be rolled back.
     phase = Phase.ACTIVE;
@@ -59,6 +65,20 @@ final class Enlisted {
     } catch (XAException | RuntimeException e) {
       throw fail("start", e);
     }
+  }
+
+  private static boolean isOracles(Class<?> type) {
+    return type != null
+        && (type.getName().equals("oracle.jdbc.xa.OracleXAResource")
+            || isOracles(type.getSuperclass()));
+  }
+
+  /** Ends the work for a commit. A cut of its connection may have rolled the branch back. */
+  void endForCommit() {
+    if (phase == Phase.DONE) {
+      throw state.fail("CONNECTION_LOST", "the connection to " + resource.name() + " was closed");
+    }
+    end(XAResource.TMSUCCESS);
   }
 
   void end(int flags) {
@@ -87,7 +107,7 @@ final class Enlisted {
   }
 
   void commitAlone() throws UnknownOutcomeException, HeuristicMixedException {
-    end(XAResource.TMSUCCESS);
+    endForCommit();
     try {
       xa.commit(id, true);
       phase = Phase.DONE;

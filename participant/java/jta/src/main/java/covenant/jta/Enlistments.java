@@ -147,10 +147,13 @@ final class Enlistments {
   /** A failure is left in the state. */
   synchronized void prepare() {
     try {
-      all.forEach(one -> one.end(XAResource.TMSUCCESS));
+      all.forEach(Enlisted::endForCommit);
       for (Enlisted one : all) {
         state.checkUnfailed();
         one.prepare();
+      }
+      for (Enlisted one : prepared()) {
+        one.resource.recovery.checkListed(one.id);
       }
     } catch (AbortedException e) {
       state.fail(e);
@@ -181,6 +184,16 @@ final class Enlistments {
       }
     }
     return left;
+  }
+
+  synchronized void hurryScans() {
+    prepared().forEach(one -> one.resource.recovery.hurry());
+  }
+
+  synchronized void rollBackUnlessPrepared(Enlisted branch) {
+    if (branch.phase != Phase.PREPARED) {
+      branch.rollBack();
+    }
   }
 
   synchronized void rollBack() {

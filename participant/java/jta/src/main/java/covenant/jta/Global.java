@@ -98,13 +98,14 @@ record Global(String id, long created, long deadline, String log) {
         listHead().replace(LIST_PREFIX, RESOURCE_LIST_PREFIX) + " " + number);
   }
 
-  /** One list with the branches of both, or null unless both list an XA resource's branches. */
+  /** One list with the branches of both. It is null unless they are lists that fit into one. */
   static ByteString joinResourceLists(ByteString one, ByteString other) {
-    String text = other.toString(ISO_8859_1);
-    Matcher found = RESOURCE_LIST.matcher(text);
-    return found.matches() && one.toString(ISO_8859_1).startsWith(found.group(1) + " ")
-        ? one.concat(other.substring(found.end(1)))
-        : null;
+    Matcher second = RESOURCE_LIST.matcher(other.toString(ISO_8859_1));
+    if (!second.matches() || !one.startsWith(other.substring(0, second.end(1) + 1))) {
+      return null;
+    }
+    ByteString joined = one.concat(other.substring(second.end(1)));
+    return RESOURCE_LIST.matcher(joined.toString(ISO_8859_1)).matches() ? joined : null;
   }
 
   /** The numbers in a list, or none unless it is a list of this transaction. */

@@ -29,6 +29,10 @@ import javax.transaction.xa.Xid;
  */
 final class Recovery {
   private static final Duration PERIOD = Duration.ofSeconds(2);
+
+  /** The pause between two scans while a caller is about to decide a called service's branch. */
+  private static final Duration SHORT_PERIOD = Duration.ofMillis(100);
+
   private static final Duration ANSWER_TIMEOUT = Duration.ofSeconds(5);
   private static final int MAX_LISTED = 1_000;
 
@@ -45,12 +49,21 @@ final class Recovery {
   private final Map<String, Note> notes = new ConcurrentHashMap<>();
   private final Map<String, Held> held = new ConcurrentHashMap<>();
 
+  private final CovenantResource.Connector connector;
+
+  /** Whether a connection like that of the scans has been seen to list a prepared branch. */
+  private volatile boolean canList;
+
+  /** Until this time, by System.nanoTime, the scans come at the short period. */
+  private volatile long hurryUntil = System.nanoTime();
+
   /** What was logged last; null while the scans work. */
   private String problem;
 
   Recovery(String name, CovenantResource.Connector connector, Setup setup) {
     this.name = name;
     this.setup = setup;
+    this.connector = connector;
     this.connection = new ScanConnection(connector);
     this.thread = Background.daemons("covenant-scan-" + name).newThread(this::run);
   }
@@ -61,6 +74,40 @@ final class Recovery {
 
   void stop() {
     thread.interrupt();
+  }
+
+  void hurry() {
+    hurryUntil = System.nanoTime() + PERIOD.toNanos();
+  }
+
+  /**
+   * Throws unless the scans could find a prepared branch. A login without the right may see an
+   * empty list, and that must show before a decision depends on it.
+   */
+  void checkListed(XaId id) {
+    if (canList) {
+      return;
+    }
+    ScanConnection own = new ScanConnection(connector);
+    String cause = "recover() does not list a branch that is prepared";
+    try {
+      XAResource xa = own.resource();
+      if (own.call("recover()", () -> list(xa)).containsKey(id.toString())) {
+        canList = true;
+        return;
+      }
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
+      cause = "the thread was interrupted";
+    } catch (Exception e) {
+      cause = XaErrors.describe(e);
+    } finally {
+      own.drop();
+    }
+    String why =
+        "a branch in %s could not be recovered after a crash (%s); let the scans connect to the same"
+            + " server, with a login that may list and finish prepared transactions";
+    throw new TransactionAbortedException("RESOURCE_ERROR", why.formatted(name, cause));
   }
 
   /**
@@ -118,10 +165,13 @@ final class Recovery {
 
   private void run() {
     try {
+      long due = System.nanoTime() + PERIOD.toNanos();
       while (true) {
-        Thread.sleep(PERIOD.toMillis());
-        if (setup.testMode == null) {
+        Thread.sleep(SHORT_PERIOD.toMillis());
+        long now = System.nanoTime();
+        if (setup.testMode == null && (now - due >= 0 || now - hurryUntil < 0)) {
           scanWhileItHelps();
+          due = System.nanoTime() + PERIOD.toNanos();
         }
       }
     } catch (InterruptedException e) {

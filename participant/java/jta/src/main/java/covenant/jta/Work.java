@@ -43,8 +43,11 @@ final class Work {
     return !received.isEmpty();
   }
 
-  boolean hasResourceLists() {
-    return operations.values().stream().anyMatch(one -> one.startsWith(RESOURCE_LIST_PREFIX));
+  /** The XA resources that it has a list for. */
+  List<String> resources() {
+    return operations.keySet().stream()
+        .filter(to -> operations.get(to).startsWith(RESOURCE_LIST_PREFIX))
+        .toList();
   }
 
   void addOperation(String participant, ByteString operation) {
@@ -59,6 +62,11 @@ final class Work {
       if (joined != null) {
         operations.put(participant, joined);
         return;
+      }
+      if (operation.startsWith(RESOURCE_LIST_PREFIX)) {
+        throw refusal(
+            "the transaction has more than %d branches in %s; make fewer calls to services that use it",
+            Global.MAX_LISTED_BRANCHES, participant);
       }
       throw refusal(
           "the transaction already has an operation for %s; combine the two into one", participant);
@@ -80,8 +88,7 @@ final class Work {
   /** Adds work that was checked against this when it was gathered. */
   void addAll(Work other) {
     events.addAll(other.events);
-    other.operations.forEach(
-        (to, operation) -> operations.merge(to, operation, Global::joinResourceLists));
+    other.operations.forEach(this::addOperation);
     other.received.forEach(
         (database, numbers) ->
             received.computeIfAbsent(database, name -> new LinkedHashSet<>()).addAll(numbers));

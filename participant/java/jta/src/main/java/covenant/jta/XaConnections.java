@@ -46,6 +46,9 @@ public final class XaConnections implements DataSource {
   static final class Physical implements InvocationHandler {
     final XAResource resource;
 
+    /** Runs before the connection is aborted. */
+    volatile Runnable beforeAbort = () -> {};
+
     private final XAConnection connection;
     private final Connection logical;
     private volatile boolean isClosed;
@@ -118,6 +121,7 @@ public final class XaConnections implements DataSource {
     private void abortIf(boolean aborts, Method method, Object[] arguments) throws Throwable {
       try {
         if (aborts && !isHeld && !isClosed) {
+          beforeAbort.run();
           Guard.forward(logical, method, arguments);
         }
       } finally {

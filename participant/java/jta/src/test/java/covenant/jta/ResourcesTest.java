@@ -27,6 +27,7 @@ import jakarta.transaction.SystemException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.Callable;
 import javax.transaction.xa.XAResource;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -256,10 +257,51 @@ class ResourcesTest extends WithItems {
     }
     queue.takeCalls();
     caller.commit();
+    assertEquals(List.of("queue"), caller.pending());
     Servers.await("all have ended", queue.prepared::isEmpty);
     assertEquals(
         List.of("commit", "commit", "commit", "end", "prepare", "rollback"),
         List.of(queue.takeCalls().split(" ")).stream().sorted().toList());
+  }
+
+  @Test
+  void tooManyCallsToOneResourceFailTheTransactionAndAreRolledBackBeforeTheDeadline()
+      throws Exception {
+    shop.jta.setTransactionTimeout(60);
+    CovenantTransaction root = begin();
+    callServiceThatUsesTheQueue(root);
+    try (Nested child = root.beginNested("calls")) {
+      for (int call = 1; call < Global.MAX_LISTED_BRANCHES; call++) {
+        callServiceThatUsesTheQueue(child.transaction());
+      }
+      assertCode("RECEIPT_REFUSED", () -> callServiceThatUsesTheQueue(child.transaction()));
+    }
+    assertCode("RECEIPT_REFUSED", shop.jta::commit);
+    Servers.await("all are rolled back", queue.prepared::isEmpty);
+    assertFalse(queue.calls().contains("commit"));
+  }
+
+  private void callServiceThatUsesTheQueue(CovenantTransaction caller) throws Exception {
+    Call call = caller.call();
+    Callable<String> service =
+        () -> {
+          try (Joined joined = shop.covenant.join(call.context())) {
+            shop.covenant.transaction().enlistResource(queue.named());
+            return joined.prepare();
+          }
+        };
+    call.accept(Shop.inThread(service).get());
+  }
+
+  @Test
+  void aBranchThatTheScansCannotSeeIsRolledBackBeforeTheDecision() throws Exception {
+    queue.instead.put("recover", () -> null);
+    begin(queue.named());
+    shop.insert("orders", 1);
+    String why = assertCode("RESOURCE_ERROR", shop.jta::commit).getMessage();
+    assertTrue(why.contains("recover() does not list a branch that is prepared"), why);
+    assertEquals("start end prepare rollback", queue.takeCalls());
+    Shop.assertItems();
   }
 
   @Test

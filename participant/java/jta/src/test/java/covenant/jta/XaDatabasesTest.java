@@ -11,6 +11,8 @@ import covenant.client.CovenantClient;
 import covenant.testing.Servers;
 import covenant.testing.Tap;
 import java.io.IOException;
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.ResultSet;
@@ -19,7 +21,10 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import javax.sql.DataSource;
+import javax.sql.XAConnection;
 import javax.sql.XADataSource;
+import javax.transaction.xa.XAResource;
+import org.h2.jdbc.JdbcConnection;
 import org.h2.jdbcx.JdbcDataSource;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -28,8 +33,11 @@ import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.mariadb.jdbc.MariaDbDataSource;
+import org.postgresql.xa.PGXADataSource;
 
-/** Databases without an agent: H2 as a server in its own process, and MariaDB's XADataSource. */
+/**
+ * Databases without an agent: H2 as a server in its own process, and other drivers' XADataSources.
+ */
 class XaDatabasesTest extends WithItems {
   private static final String ENDPOINT = Servers.variable("COVENANT_ENDPOINT");
 
@@ -63,6 +71,11 @@ class XaDatabasesTest extends WithItems {
     if (name.equals("mariadb")) {
       return new MariaDbDataSource(Servers.jdbcUrl("OTHER_STOCK_URL"));
     }
+    if (name.equals("postgres")) {
+      PGXADataSource source = new PGXADataSource();
+      source.setUrl(Servers.jdbcUrl("OTHER_ORDERS_URL"));
+      return source;
+    }
     JdbcDataSource source = new JdbcDataSource();
     source.setURL("jdbc:h2:tcp://127.0.0.1:" + PORT + "/legacy;WRITE_DELAY=0");
     return source;
@@ -70,7 +83,7 @@ class XaDatabasesTest extends WithItems {
 
   /** Runs a statement outside any transaction, and returns the first column. */
   private static List<String> direct(String name, String sql) {
-    try (Connection connection = ((DataSource) source(name)).getConnection()) {
+    try (Connection connection = new XaConnections(source(name)).getConnection()) {
       var statement = connection.createStatement();
       List<String> values = new ArrayList<>();
       ResultSet rows = statement.execute(sql) ? statement.getResultSet() : null;
@@ -189,7 +202,77 @@ class XaDatabasesTest extends WithItems {
       replica.insert(4);
       child.close();
       assertCode("NESTED", replica.shop.jta::commit);
+
+      replica.shop.jta.begin();
+      Connection unseen = replica.legacy.getConnection().unwrap(JdbcConnection.class);
+      child = replica.shop.covenant.transaction().beginNested("unseen");
+      unseen.createStatement().execute("INSERT INTO xa_item VALUES (5)");
+      child.close();
+      assertCode("NESTED", replica.shop.jta::commit);
       assertEquals(List.of(List.of("1", "2"), List.of("1")), List.of(rows("h2"), items("orders")));
+    }
+  }
+
+  @Test
+  void aCaughtErrorFailsTheCommitOnlyWhereItHasEndedTheBranch() throws Throwable {
+    for (String name : List.of("postgres", "h2")) {
+      emptyTable(name);
+      try (Replica replica = new Replica(Shop.CLIENT, name, 1)) {
+        replica.shop.jta.begin();
+        replica.insertBoth(1);
+        assertThrows(SQLException.class, () -> replica.insert(1));
+        if (name.equals("h2")) {
+          replica.shop.jta.commit();
+        } else {
+          assertCode("STATEMENT_FAILED", replica.shop.jta::commit);
+        }
+        List<String> expected = name.equals("h2") ? List.of("1") : List.of();
+        assertEquals(List.of(expected, expected), List.of(rows(name), items("orders")));
+      }
+    }
+  }
+
+  @Test
+  void theDeadlineRollsABranchBackBeforeItCutsTheConnection() throws Throwable {
+    try (Shop shop = Shop.Driver.PGJDBC.shop()) {
+      Scripted server = new Scripted(shop.covenant, "unused");
+      XAConnection real = source("h2").getXAConnection();
+      XAResource recording = server.connect();
+      var connection =
+          proxy(
+              XAConnection.class,
+              (self, method, arguments) ->
+                  method.getName().equals("getXAResource")
+                      ? recording
+                      : method.invoke(real, arguments));
+      XaConnections xa =
+          new XaConnections(proxy(XADataSource.class, (self, method, arguments) -> connection));
+      DataSource legacy = shop.covenant.dataSource("recorded", xa, xa);
+      shop.covenant.setup.resources.get("recorded").recovery.stop();
+      shop.covenant.connectInBackground();
+      shop.jta.setTransactionTimeout(2);
+      shop.jta.begin();
+      legacy.getConnection().createStatement().execute("SELECT 1");
+      Servers.await("it is rolled back", () -> server.calls().equals("start end(fail) rollback"));
+      assertCode("DEADLINE_EXCEEDED", shop.jta::commit);
+    }
+  }
+
+  private static <T> T proxy(Class<T> type, InvocationHandler handler) {
+    return type.cast(
+        Proxy.newProxyInstance(Shop.class.getClassLoader(), new Class<?>[] {type}, handler));
+  }
+
+  @Test
+  void aStatementThatWouldCommitByItselfIsRefused() throws Throwable {
+    emptyTable("h2");
+    try (Replica replica = new Replica(Shop.CLIENT, "h2", 1)) {
+      replica.shop.jta.begin();
+      replica.insertBoth(1);
+      var statement = replica.legacy.getConnection().createStatement();
+      assertCode("ENDED_BY_APPLICATION", () -> statement.execute("create table other (n int)"));
+      replica.shop.jta.rollback();
+      assertEquals(List.of(), rows("h2"));
     }
   }
 

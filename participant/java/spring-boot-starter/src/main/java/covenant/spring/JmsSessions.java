@@ -8,6 +8,7 @@ import jakarta.jms.JMSRuntimeException;
 import jakarta.jms.Session;
 import jakarta.jms.XAJMSContext;
 import jakarta.transaction.RollbackException;
+import jakarta.transaction.Status;
 import jakarta.transaction.SystemException;
 import jakarta.transaction.Transaction;
 import jakarta.transaction.TransactionManager;
@@ -29,7 +30,12 @@ import org.springframework.util.ClassUtils;
  */
 final class JmsSessions {
   /** The transaction of a session, and its XAResource there. */
-  private record Tie(CovenantTransaction transaction, XAResource enlisted) {}
+  private record Tie(CovenantTransaction transaction, XAResource enlisted) {
+    boolean hasEnded() {
+      int status = transaction.getStatus();
+      return status != Status.STATUS_ACTIVE && status != Status.STATUS_MARKED_ROLLBACK;
+    }
+  }
 
   private final CovenantTransactionManager transactions;
   private final CovenantResource resource;
@@ -100,6 +106,9 @@ final class JmsSessions {
       }
       if (name.equals("send") || name.equals("publish") || name.startsWith("receive")) {
         use(tie);
+      } else if (tie != null && tie.hasEnded() && name.matches("commit|rollback")) {
+        // Spring ends a transacted template's session after the transaction that it has joined.
+        return null;
       } else if (name.equals("close")) {
         return close(method);
       }

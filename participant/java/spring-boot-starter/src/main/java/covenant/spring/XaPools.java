@@ -48,7 +48,7 @@ final class XaPools implements XADataSourceWrapper {
       String what =
           type == null
               ? "is of no known XA driver; " + cure
-              : "needs a driver; add the dependency with " + type;
+              : "needs the class " + type + "; add its driver or, for another class, " + cure;
       throw new IllegalArgumentException(prefix + ".url " + what);
     }
     Object source = BeanUtils.instantiateClass(ClassUtils.resolveClassName(type, null));
