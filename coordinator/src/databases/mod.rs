@@ -17,11 +17,11 @@ use covenant_rules::{Lineage, Name};
 
 use agents::Agents;
 pub(crate) use agents::{
-    DatabaseBranch, MAX_REPORTED_BRANCHES, Report, State, Stream, is_prepared, millis, word,
+    Database, DatabaseBranch, MAX_REPORTED_BRANCHES, Report, State, Stream, is_prepared, millis, word,
 };
 pub(crate) use lookups::Lookup;
 use lookups::Lookups;
-pub(crate) use resources::Resource;
+pub(crate) use resources::{ListedBranch, Resource, ScanResourceResponse, heuristic_of};
 use wait_graph::Waits;
 
 #[derive(Default)]

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use covenant_agent::Overdue;
+use covenant_proto::v1;
+pub(crate) use covenant_proto::v1::{ListedBranch, ScanResourceResponse};
 use covenant_rules::{Decision, Heuristic, Name};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -15,6 +17,16 @@ use crate::refusal;
 
 /// Replicas scan every 2 s, so several scans have failed or stayed away after this time.
 const SILENCE: Duration = Duration::from_secs(8);
+
+/// The machine has no MIXED for one branch, and a hazard says the same: somebody must look at the data.
+pub(crate) fn heuristic_of(given: &ListedBranch) -> Option<Heuristic> {
+    match given.heuristic() {
+        v1::Heuristic::Unspecified | v1::Heuristic::None => None,
+        v1::Heuristic::Commit => Some(Heuristic::Commit),
+        v1::Heuristic::Abort => Some(Heuristic::Abort),
+        v1::Heuristic::Mixed | v1::Heuristic::Hazard => Some(Heuristic::Hazard),
+    }
+}
 
 pub(crate) struct Resource {
     pub(crate) seen: Overdue,

@@ -114,6 +114,7 @@ const WIRE_FILES: &[(&str, &[&str])] = &[
             "sagas/",
             "databases/agents.rs",
             "databases/lookups.rs",
+            "databases/resources.rs",
             "databases/wait_graph.rs",
             "driver/databases/lock_waits.rs",
             "monitoring/awaited_services.rs",

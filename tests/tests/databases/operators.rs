@@ -3,6 +3,7 @@
 mod children;
 mod page;
 mod reconcile;
+mod resources;
 pub(crate) mod restored;
 mod waits;
 

@@ -39,7 +39,7 @@ loss | UNDECIDED | bad | Its decision is lost, and no database shows that it com
 database branch | PREPARED | warn | It holds its locks until the application commits, or until the agent sweeps it after its deadline. It needs no operator.
 database branch | UNDECIDED | bad | It is prepared, and the coordinator cannot say what was decided. It holds its locks until an operator decides it.
 database branch | UNEXPLAINED | bad | It is committed, but the coordinator has no decision for it: the decision was lost, or an operator committed it.
-database branch | STUCK | bad | The agent cannot ask about it or cannot finish it, and keeps trying.
+database branch | STUCK | bad | The agent, or for an XA resource the application, cannot ask about it or cannot finish it, and keeps trying.
 database branch | MISMATCH | bad | Somebody committed it manually, although it had to be rolled back. Its changes are in the database.
 database branch | LOST | bad | Its transaction committed, but the branch is gone without a proof, so its changes are probably not in the database.
 database branch | FOREIGN | plain | It belongs to another coordinator or another program, and Covenant never touches it.

@@ -3,14 +3,16 @@
 use covenant_agent::scan::{self, Instruction, Listed, Question};
 use covenant_agent::xa::{RESOURCE_SERVER, Tag, XaId};
 use covenant_agent::{Undecided, Verdict};
-use covenant_proto::v1::{self, Database, ListedBranch, ScanResourceResponse};
 use covenant_rules::coordinator::{Event, Refusal, ResourceDecided, View};
 use covenant_rules::{Decision, Heuristic, Name};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::clock::{timestamp, unix_millis};
-use crate::databases::{DatabaseBranch, MAX_REPORTED_BRANCHES, Report, Resource, State, is_prepared};
+use crate::databases::{
+    Database, DatabaseBranch, ListedBranch, MAX_REPORTED_BRANCHES, Report, Resource, ScanResourceResponse,
+    State, heuristic_of, is_prepared,
+};
 use crate::driver::{Driver, Pending};
 use crate::refusal;
 use crate::transactions::reply::Reported;
@@ -27,6 +29,10 @@ impl Driver {
     pub(crate) fn resource(&self, name: &Name) -> Option<&Resource> {
         let found = self.databases.resources.get(name);
         found.filter(|_| self.machine.is_resource(name))
+    }
+
+    pub(crate) fn is_scanned(&self, name: &Name) -> bool {
+        self.resource(name).is_some_and(Resource::is_scanned)
     }
 
     pub(crate) fn resource_mut(&mut self, name: &Name) -> Option<&mut Resource> {
@@ -90,7 +96,7 @@ impl Driver {
         let tag = Tag::of(name.as_str());
         let read = |one: &ListedBranch| {
             let id = XaId::parse(&one.xa_id).filter(|id| id.tag == tag)?;
-            Some((id.branch, heuristic(one.heuristic())))
+            Some((id.branch, heuristic_of(one)))
         };
         let read = Vec::from_iter(given.iter().map(read));
         let own = Vec::from_iter(read.iter().flatten().cloned());
@@ -124,7 +130,7 @@ impl Driver {
         }
         for one in all {
             let (mut shown, instruction) = self.judge_scanned(name, &one);
-            let heuristic = heuristic(one.given.heuristic());
+            let heuristic = heuristic_of(&one.given);
             let resource = self.databases.resources.entry(name.clone()).or_default();
             let instruction = match (instruction, resource.ordered(&shown.xa_id, heuristic)) {
                 (Instruction::Leave, Some(_)) if heuristic.is_some() => Instruction::Forget,
@@ -208,16 +214,6 @@ pub(crate) fn name_in_use(name: &Name, holder: &str) -> Status {
          `covenant participant retire {name}`"
     );
     refusal::new(Code::FailedPrecondition, "NAME_IN_USE", why)
-}
-
-/// The machine has no MIXED for one branch, and a hazard says the same: somebody must look at the data.
-fn heuristic(given: v1::Heuristic) -> Option<Heuristic> {
-    match given {
-        v1::Heuristic::Unspecified | v1::Heuristic::None => None,
-        v1::Heuristic::Commit => Some(Heuristic::Commit),
-        v1::Heuristic::Abort => Some(Heuristic::Abort),
-        v1::Heuristic::Mixed | v1::Heuristic::Hazard => Some(Heuristic::Hazard),
-    }
 }
 
 fn describe(verdict: Verdict, is_own_log: bool, given: &ListedBranch) -> (State, String) {

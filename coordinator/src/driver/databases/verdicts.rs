@@ -6,7 +6,7 @@ use covenant_rules::{AbortReason, Lineage, Name, Xid};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::databases::{Report, Resource};
+use crate::databases::Report;
 use crate::driver::{Driver, Pending};
 use crate::transactions::reply::Reported;
 
@@ -25,7 +25,7 @@ impl Driver {
 
     /// Whether a database's agent has a session, or some replica scans an XA resource.
     pub(crate) fn is_attended(&self, name: &Name) -> bool {
-        self.is_connected(name) || self.resource(name).is_some_and(Resource::is_scanned)
+        self.is_connected(name) || self.is_scanned(name)
     }
 
     /// Whether this database's agent has a session, and has reported that it has no problem.
