@@ -28,6 +28,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.Callable;
+import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -194,6 +195,20 @@ class ResourcesTest extends WithItems {
     shop.jta.commit();
     assertTrue(queue.takeCalls().endsWith("commit forget commit"));
     assertFalse(outcomeOf(agreeing).isHeuristic());
+  }
+
+  @Test
+  void aRollbackInsteadOfTheCommitIsStoredAlthoughNoScanListsIt() throws Exception {
+    CovenantTransaction transaction = begin(queue.named());
+    shop.insert("orders", 1);
+    queue.instead.put(
+        "commit",
+        () -> {
+          queue.prepared.clear();
+          throw new XAException(XA_RBROLLBACK);
+        });
+    assertThrows(HeuristicMixedException.class, shop.jta::commit);
+    Servers.await("the coordinator has it", () -> outcomeOf(transaction).isHeuristic());
   }
 
   @Test
