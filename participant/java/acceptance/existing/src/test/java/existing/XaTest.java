@@ -22,6 +22,7 @@ import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jms.annotation.JmsListener;
+import org.springframework.jms.config.DefaultJmsListenerContainerFactory;
 import org.springframework.jms.connection.SingleConnectionFactory;
 import org.springframework.jms.core.JmsTemplate;
 import org.springframework.messaging.handler.annotation.SendTo;
@@ -62,6 +63,15 @@ class XaTest {
     @Bean
     ConnectionFactory connections() {
       return new SingleConnectionFactory(new ActiveMQConnectionFactory("vm://0"));
+    }
+  }
+
+  static class BareContainers {
+    @Bean
+    DefaultJmsListenerContainerFactory jmsListenerContainerFactory(ConnectionFactory connections) {
+      var factory = new DefaultJmsListenerContainerFactory();
+      factory.setConnectionFactory(connections);
+      return factory;
     }
   }
 
@@ -115,9 +125,13 @@ class XaTest {
   void aSettingThatCannotWorkStopsTheStart() {
     assertThatThrownBy(() -> start(wiring("none"), OwnFactory.class))
         .hasMessageContaining("none of the connection factories [connections] takes part");
+    assertThatThrownBy(() -> start(wiring("none"), BareContainers.class))
+        .hasStackTraceContaining("the listener of xa-questions receives outside any transaction");
     for (String[] wrong :
         new String[][] {
           {"covenant.xa=legacy,typo", "a name in covenant.xa is 'typo'"},
+          {"spring.jms.pub-sub-domain=true", "would subscribe anew for each transaction"},
+          {"spring.jms.listener.receive-timeout=30s", "set its receive timeout below"},
           {"covenant.broker=orders", "orders is the name of a database or an XA resource already"},
           {"covenant.broker-pool.max-conections=2", "covenant.broker-pool.max-conections"},
           {"covenant.databases.legacy.url=jdbc:sqlite:x", "is of no known XA driver"},

@@ -1,7 +1,9 @@
 package desk;
 
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.springframework.transaction.TransactionDefinition.PROPAGATION_NOT_SUPPORTED;
@@ -19,6 +21,7 @@ import jakarta.jms.JMSContext;
 import jakarta.jms.JMSException;
 import jakarta.jms.JMSRuntimeException;
 import jakarta.jms.Session;
+import jakarta.jms.Topic;
 import java.io.IOException;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -27,6 +30,7 @@ import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.jms.core.JmsTemplate;
 import org.springframework.test.context.DynamicPropertyRegistry;
 import org.springframework.test.context.DynamicPropertySource;
+import org.springframework.transaction.support.TransactionTemplate;
 
 /** The shared tests with Spring Boot's own pool, and what only Covenant promises. */
 @WithCoordinator
@@ -101,6 +105,37 @@ class DeskOnCovenantTest extends DeskTests {
         });
     assertAnswered(List.of("pen"));
     assertEquals(before, registry.get("covenant.callbacks.failed").functionCounter().count());
+  }
+
+  @Test
+  void aDurableSubscriberWithAClientIdJoinsBesideTheListenersConnection() throws JMSException {
+    try (Connection connection = connections.createConnection()) {
+      connection.setClientID("reader");
+      connection.start();
+      Session outside = connection.createSession();
+      Topic news = outside.createTopic("news");
+      outside.createDurableConsumer(news, "all").close();
+      jms.convertAndSend(news, "pen");
+      for (boolean commits : List.of(false, true)) {
+        new TransactionTemplate(manager)
+            .executeWithoutResult(
+                status -> {
+                  assertEquals(
+                      "pen",
+                      assertDoesNotThrow(
+                          () ->
+                              connection
+                                  .createSession()
+                                  .createDurableConsumer(news, "all")
+                                  .receive(30_000)
+                                  .getBody(String.class)));
+                  if (!commits) {
+                    status.setRollbackOnly();
+                  }
+                });
+      }
+      assertNull(outside.createDurableConsumer(news, "all").receiveNoWait());
+    }
   }
 
   @Test

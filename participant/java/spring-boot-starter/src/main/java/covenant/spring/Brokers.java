@@ -9,6 +9,8 @@ import jakarta.jms.XAConnectionFactory;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.Supplier;
+import org.messaginghub.pooled.jms.JmsPoolConnectionFactory;
 import org.messaginghub.pooled.jms.JmsPoolXAConnectionFactory;
 import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.beans.factory.DisposableBean;
@@ -27,10 +29,13 @@ import org.springframework.context.ApplicationContext;
  */
 public final class Brokers
     implements XAConnectionFactoryWrapper, SmartInitializingSingleton, DisposableBean {
+  /** The bean that Spring Boot makes beside the factory that it gives to the wrapper. */
+  private static final String PLAIN = "nonXaJmsConnectionFactory";
+
   private final Covenant covenant;
   private final ApplicationContext context;
   private final Wiring wiring;
-  private final List<JmsPoolXAConnectionFactory> pools = new CopyOnWriteArrayList<>();
+  private final List<JmsPoolConnectionFactory> pools = new CopyOnWriteArrayList<>();
 
   Brokers(Covenant covenant, ApplicationContext context) {
     this.covenant = covenant;
@@ -41,30 +46,59 @@ public final class Brokers
   /** Wraps the factory of the broker that covenant.broker names. */
   @Override
   public ConnectionFactory wrapConnectionFactory(XAConnectionFactory factory) {
-    return wrap(wiring.broker(), factory);
+    if (context.containsBean(PLAIN)) {
+      return wrap(wiring.broker(), factory, context.getBean(PLAIN, ConnectionFactory.class));
+    }
+    if (factory instanceof ConnectionFactory plain) {
+      return wrap(wiring.broker(), factory, plain);
+    }
+    throw new IllegalArgumentException(
+        "this XAConnectionFactory is no ConnectionFactory; give both to Brokers.wrap");
   }
 
   /**
-   * Pools a broker's connections, and registers it for recovery. A session that is opened inside a
-   * transaction joins it, and any other one is an ordinary session.
+   * Pools a broker's connections, and registers it for recovery.
    *
    * @param name the same in all replicas, and that of no other broker or database
+   * @param xa for the sessions that are opened inside a transaction, which join it
+   * @param plain for all other sessions; with Artemis it may be the same factory
    */
-  public ConnectionFactory wrap(String name, XAConnectionFactory factory) {
-    // A factory that is a bean has a proxy, which refuses its messages inside a transaction.
-    var own =
-        (XAConnectionFactory)
-            Objects.requireNonNullElse(AopProxyUtils.getSingletonTarget(factory), factory);
-    JmsPoolXAConnectionFactory pool = new JmsPoolXAConnectionFactory();
+  public ConnectionFactory wrap(String name, XAConnectionFactory xa, ConnectionFactory plain) {
+    var own = (XAConnectionFactory) unguarded(xa);
+    CovenantResource resource = covenant.resource(name, () -> link(own.createXAConnection()));
+    var sessions =
+        new JmsSessions(covenant.transactionManager(), resource, wiring.outside().contains("jms"));
+    Supplier<JmsPoolXAConnectionFactory> another =
+        () -> {
+          var pool = configure(new JmsPoolXAConnectionFactory(), own);
+          pool.setTransactionManager(sessions.managerForPool());
+          return pool;
+        };
+    JmsPoolXAConnectionFactory xaPool = another.get();
+    JmsPoolConnectionFactory plainPool =
+        configure(new JmsPoolConnectionFactory(), unguarded(plain));
+    // The pool's own context cannot acknowledge a message.
+    plainPool.setUseProviderJMSContext(true);
+    pools.addAll(List.of(xaPool, plainPool));
+    return sessions.factory(new BrokerConnection.Sources(xaPool, plainPool, another));
+  }
+
+  /** A factory that is a bean has a proxy, which refuses its messages inside a transaction. */
+  private static Object unguarded(Object factory) {
+    return Objects.requireNonNullElse(AopProxyUtils.getSingletonTarget(factory), factory);
+  }
+
+  private <P extends JmsPoolConnectionFactory> P configure(P pool, Object factory) {
     var strict =
         new NoUnboundElementsBindHandler(BindHandler.DEFAULT, new UnboundElementsSourceFilter());
     Binder.get(context.getEnvironment())
         .bind("covenant.broker-pool", Bindable.ofInstance(pool), strict);
-    pool.setConnectionFactory(own);
-    pools.add(pool);
-    CovenantResource resource = covenant.resource(name, () -> link(own.createXAConnection()));
-    boolean allowsOutside = wiring.outside().contains("jms");
-    return new JmsSessions(covenant.transactionManager(), resource, allowsOutside).around(pool);
+    if (pool.isUseProviderJMSContext()) {
+      throw new IllegalArgumentException(
+          "covenant.broker-pool.use-provider-jms-context would keep a JMSContext out of transactions; remove it");
+    }
+    pool.setConnectionFactory(factory);
+    return pool;
   }
 
   private static CovenantResource.Link link(XAConnection connection) throws JMSException {
@@ -90,6 +124,6 @@ public final class Brokers
 
   @Override
   public void destroy() {
-    pools.forEach(JmsPoolXAConnectionFactory::stop);
+    pools.forEach(JmsPoolConnectionFactory::stop);
   }
 }

@@ -18,7 +18,7 @@ import org.springframework.transaction.jta.JtaTransactionManager;
  * <p>It reads fields, because Spring has no getters for these settings.
  */
 final class JmsListeners implements BeanPostProcessor {
-  private static final String MANAGER = "transactionManager";
+  static final String MANAGER = "transactionManager";
 
   private final boolean adoptsPools;
   private final OwnManagers managers;

@@ -3,9 +3,12 @@ package covenant.spring;
 import covenant.jta.CovenantResource;
 import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
+import jakarta.jms.Connection;
 import jakarta.jms.ConnectionFactory;
 import jakarta.jms.JMSRuntimeException;
+import jakarta.jms.QueueConnection;
 import jakarta.jms.Session;
+import jakarta.jms.TopicConnection;
 import jakarta.jms.XAJMSContext;
 import jakarta.transaction.RollbackException;
 import jakarta.transaction.Status;
@@ -15,18 +18,13 @@ import jakarta.transaction.TransactionManager;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Method;
 import java.lang.reflect.Proxy;
-import java.util.List;
-import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
 import javax.transaction.xa.XAResource;
-import org.messaginghub.pooled.jms.JmsPoolConnection;
-import org.messaginghub.pooled.jms.JmsPoolXAConnectionFactory;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.util.ClassUtils;
 
 /**
  * Keeps each session of one broker with the transaction in which it was opened, or with none. The
- * pool enlists its sessions, but would let any thread use them, and has no local transactions.
+ * pool enlists its sessions, but would let any thread use them.
  */
 final class JmsSessions {
   /** The transaction of a session, and its XAResource there. */
@@ -48,17 +46,49 @@ final class JmsSessions {
     this.allowsOutside = allowsOutside;
   }
 
-  ConnectionFactory around(JmsPoolXAConnectionFactory pool) {
-    pool.setTransactionManager(
-        (TransactionManager)
-            proxy(
-                (self, method, arguments) -> {
-                  Object result = call(transactions, method, arguments);
-                  return result instanceof Transaction own ? naming(own) : result;
-                },
-                TransactionManager.class));
-    return (ConnectionFactory)
-        proxy(new Guard(pool, null, null), ConnectionFactory.class, Senders.Joining.class);
+  ConnectionFactory factory(BrokerConnection.Sources pools) {
+    InvocationHandler handler =
+        (self, method, arguments) ->
+            switch (method.getName()) {
+              case "equals" -> self == arguments[0];
+              case "createConnection" ->
+                  connection(
+                      new BrokerConnection(
+                          pools, pool -> (Connection) call(pool, method, arguments)));
+              case "createContext" ->
+                  open(
+                      transactions.getTransaction() == null ? pools.plain() : pools.xa(),
+                      method,
+                      arguments);
+              default -> call(pools.xa(), method, arguments);
+            };
+    return (ConnectionFactory) proxy(handler, ConnectionFactory.class, Senders.Joining.class);
+  }
+
+  private Object connection(BrokerConnection own) {
+    InvocationHandler handler =
+        (self, method, arguments) -> {
+          if (Session.class.isAssignableFrom(method.getReturnType())) {
+            return open(
+                transactions.getTransaction() == null ? own.plain() : own.xa(), method, arguments);
+          }
+          if (method.getDeclaringClass() == Object.class) {
+            return method.getName().equals("equals")
+                ? self == arguments[0]
+                : call(own, method, arguments);
+          }
+          return own.call(method, arguments);
+        };
+    return proxy(handler, QueueConnection.class, TopicConnection.class);
+  }
+
+  TransactionManager managerForPool() {
+    InvocationHandler handler =
+        (self, method, arguments) -> {
+          Object result = call(transactions, method, arguments);
+          return result instanceof Transaction own ? naming(own) : result;
+        };
+    return (TransactionManager) proxy(handler, TransactionManager.class);
   }
 
   /** The transaction as the pool sees it, which knows nothing of names. */
@@ -74,92 +104,46 @@ final class JmsSessions {
     return proxy(handler, Transaction.class);
   }
 
-  /** Stands for one object on the way from the factory to a send or a receive. */
-  private final class Guard implements InvocationHandler {
-    private final Object target;
-    private final Guard parent;
-
-    /** Null unless it belongs to a session that has joined a transaction. */
-    private final Tie tie;
-
-    /** The sessions of a connection that the pool does not know, and so would not close. */
-    private final Set<Session> local = ConcurrentHashMap.newKeySet(0);
-
-    Guard(Object target, Guard parent, Tie tie) {
-      this.target = target;
-      this.parent = parent;
-      this.tie = tie;
-    }
-
-    @Override
-    public Object invoke(Object self, Method method, Object[] arguments) throws Throwable {
-      String name = method.getName();
-      if (name.equals("equals")) {
-        return self == arguments[0];
-      }
-      boolean opensSession =
-          target instanceof JmsPoolConnection
-              ? Session.class.isAssignableFrom(method.getReturnType())
-              : parent == null && name.equals("createContext");
-      if (opensSession) {
-        return open(method, arguments);
-      }
-      if (name.equals("send") || name.equals("publish") || name.startsWith("receive")) {
-        use(tie);
-      } else if (tie != null && tie.hasEnded() && name.matches("commit|rollback")) {
-        // Spring ends a transacted template's session after the transaction that it has joined.
-        return null;
-      } else if (name.equals("close")) {
-        return close(method);
-      }
-      Object result = call(target, method, arguments);
-      return result == target ? self : guarded(method, result, tie);
-    }
-
-    private Object open(Method method, Object[] arguments) throws Throwable {
-      CovenantTransaction transaction = transactions.getTransaction();
-      if (transaction != null) {
-        Object opened = call(target, method, arguments);
-        if (opened instanceof XAJMSContext context) {
-          // It would open its session only at its first use.
-          context.getXAResource();
-        }
-        var enlisted = (XAResource) transactions.getResource(JmsSessions.this);
-        return guarded(method, opened, new Tie(transaction, enlisted));
-      }
-      Object provider =
-          target instanceof JmsPoolConnection pooled
-              ? pooled.getConnection()
-              : ((JmsPoolXAConnectionFactory) target).getConnectionFactory();
-      Object opened =
-          call(
-              provider instanceof ConnectionFactory || parent != null ? provider : target,
-              method,
-              arguments);
-      if (opened instanceof Session session) {
-        local.add(session);
-      }
+  /** Opens a session or a context. */
+  private Object open(Object source, Method method, Object[] arguments) throws Throwable {
+    CovenantTransaction transaction = transactions.getTransaction();
+    Object opened = call(source, method, arguments);
+    if (transaction == null) {
       return guarded(method, opened, null);
     }
-
-    private Object close(Method method) throws Throwable {
-      parent.local.remove(target);
-      try {
-        for (Session session : List.copyOf(local)) {
-          local.remove(session);
-          session.close();
-        }
-      } finally {
-        call(target, method, null);
-      }
-      return null;
+    if (opened instanceof XAJMSContext context) {
+      // It would open its session only at its first use.
+      context.getXAResource();
     }
+    return guarded(
+        method, opened, new Tie(transaction, (XAResource) transactions.getResource(this)));
+  }
 
-    private Object guarded(Method origin, Object result, Tie its) {
-      return result != null && Senders.leadsToMessages(origin)
-          ? proxy(new Guard(result, this, its), ClassUtils.getAllInterfaces(result))
-          : result;
+  /**
+   * Guards a result on the way from a session to a send or a receive.
+   *
+   * @param tie null unless the session has joined a transaction
+   */
+  private Object guarded(Method origin, Object target, Tie tie) {
+    if (target == null || !Senders.leadsToMessages(origin)) {
+      return target;
     }
+    InvocationHandler handler =
+        (self, method, arguments) -> {
+          String name = method.getName();
+          if (name.equals("equals")) {
+            return self == arguments[0];
+          }
+          if (name.equals("send") || name.equals("publish") || name.startsWith("receive")) {
+            use(tie);
+          } else if (tie != null && tie.hasEnded() && name.matches("commit|rollback")) {
+            // Spring ends a transacted template's session after the transaction that it has joined.
+            return null;
+          }
+          Object result = call(target, method, arguments);
+          return result == target ? self : guarded(method, result, tie);
+        };
+    return proxy(handler, ClassUtils.getAllInterfaces(target));
   }
 
   /** Throws unless a message may pass a session with this tie now. */

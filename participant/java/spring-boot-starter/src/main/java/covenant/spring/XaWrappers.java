@@ -28,9 +28,12 @@ final class XaWrappers implements ImportBeanDefinitionRegistrar {
       require(
           "org.springframework.boot.jms.XAConnectionFactoryWrapper",
           "Spring Boot's starter for the broker");
+      require("org.springframework.jms.core.JmsTemplate", "org.springframework:spring-jms");
       require(
           "org.messaginghub.pooled.jms.JmsPoolXAConnectionFactory", "org.messaginghub:pooled-jms");
       registry.registerBeanDefinition("covenantBrokers", new RootBeanDefinition(Brokers.class));
+      registry.registerBeanDefinition(
+          "covenantListenerChecks", new RootBeanDefinition(ListenerChecks.class));
     }
   }
 
