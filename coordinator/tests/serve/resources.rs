@@ -298,7 +298,22 @@ async fn a_mismatch_is_stored_before_the_resource_may_forget_it() {
     coordinator
         .order(Order::Forget(ForgetOrder { xid, participant }), etag)
         .await;
-    eventually(async || coordinator.needs().await.is_empty().then_some(())).await;
+    let open = async || {
+        coordinator
+            .operators()
+            .list_heuristics(ListHeuristicsRequest::default())
+            .await
+    };
+    eventually(async || {
+        open()
+            .await
+            .unwrap()
+            .into_inner()
+            .heuristics
+            .is_empty()
+            .then_some(())
+    })
+    .await;
     let told = coordinator.get(branch.transaction_id.as_str()).await;
     assert_eq!(
         (told.outcome(), told.heuristic()),
