@@ -4,6 +4,7 @@ import static desk.DeskTests.numbered;
 import static java.nio.charset.StandardCharsets.US_ASCII;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNotNull;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -14,6 +15,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.LongSummaryStatistics;
 import javax.transaction.xa.Xid;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -114,11 +116,19 @@ class KillsTest {
   private void aReplicaNeverComesBack() throws IOException {
     stopAt("after prepare", MESSAGES_PER_KILL / 5);
     kill(replicas[0]);
-    List<Xid> left = broker.prepared();
-    long deadline = left.stream().mapToLong(KillsTest::deadlineOf).max().orElseThrow();
+    // The other replica may have branches too, whose deadlines are later.
+    List<Xid> left = new ArrayList<>(broker.prepared());
+    LongSummaryStatistics overdue = new LongSummaryStatistics();
+    assertFalse(left.isEmpty());
     Servers.await(
-        "its branches have ended", () -> broker.prepared().stream().noneMatch(left::contains));
-    long overdueMs = System.currentTimeMillis() - deadline;
+        "its branches have ended",
+        () -> {
+          List<Xid> listed = broker.prepared();
+          left.forEach(xid -> overdue.accept(System.currentTimeMillis() - deadlineOf(xid)));
+          left.retainAll(listed);
+          return left.isEmpty();
+        });
+    long overdueMs = overdue.getMax();
     System.out.printf("its last branch ended %d ms after the deadline%n", overdueMs);
     assertTrue(overdueMs < MAX_OVERDUE_MS, overdueMs + " ms after the deadline");
   }
