@@ -72,6 +72,37 @@ async fn a_database_is_used_only_with_its_right_and_served_only_under_its_name()
     an_agent_speaks_only_for_its_own(&pki, &url).await
 }
 
+#[tokio::test]
+async fn an_xa_resource_is_scanned_and_listed_only_with_its_right() -> Result<()> {
+    let cluster = Plan::new()?.with_tls()?.start().await?;
+    let (pki, url) = (cluster.pki(), cluster.coordinator.url());
+    let execute = ExecuteRequest {
+        transaction_id: "a".repeat(32),
+        created: Some((std::time::UNIX_EPOCH + std::time::Duration::from_secs(1)).into()),
+        branches: vec![Branch {
+            participant: "broker".into(),
+            operation: format!("covenant-xa/1 {} 1000 2000 {}", "b".repeat(32), "c".repeat(12)).into(),
+        }],
+        ..Default::default()
+    };
+    for (caller, may) in [
+        ("other --database stock", false),
+        ("desk --database broker", true),
+    ] {
+        let link = link(&url, &pki.issue(&format!("caller {caller}"))?)?;
+        let scan = call(
+            &link,
+            "/covenant.v1.ResourceService/ScanResource",
+            "broker".to_owned(),
+        )
+        .await;
+        let commit = call(&link, "/covenant.v1.TransactionService/Execute", execute.clone()).await;
+        let is_denied = (code(scan) == "WRONG_NAME", code(commit) == "WRONG_NAME");
+        assert_eq!(is_denied, (!may, !may), "{caller}");
+    }
+    Ok(())
+}
+
 async fn a_stream_of_calls_is_checked_too(
     link: &covenant_client::Link,
     execute: &ExecuteRequest,
