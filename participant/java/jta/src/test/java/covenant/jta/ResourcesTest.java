@@ -1,6 +1,7 @@
 package covenant.jta;
 
 import static covenant.jta.Shop.assertCode;
+import static covenant.jta.Shop.assertNoEffect;
 import static covenant.jta.Shop.items;
 import static javax.transaction.xa.XAException.XAER_RMFAIL;
 import static javax.transaction.xa.XAException.XA_HEURCOM;
@@ -130,13 +131,13 @@ class ResourcesTest extends WithItems {
       begin(queue.named(), queue.named());
       shop.insertBoth(1);
       queue.failOnce(one.method, one.code);
-      assertCode(one.reason, shop.jta::commit);
+      assertNoEffect(one.reason, shop.jta::commit);
       assertEquals("start start " + one.calls, queue.takeCalls());
     }
     queue.failOnce("start", XAER_RMFAIL);
     var refusal = assertThrows(SystemException.class, () -> begin(queue.named()));
     assertTrue(refusal.getMessage().contains("start failed in queue: XA code XAER_RMFAIL"));
-    assertCode("RESOURCE_ERROR", shop.jta::commit);
+    assertNoEffect("RESOURCE_ERROR", shop.jta::commit);
     assertEquals("start end(fail) rollback", queue.takeCalls());
 
     begin(queue.named()).operation("ledger-a", new byte[] {-1});
@@ -313,7 +314,7 @@ class ResourcesTest extends WithItems {
     queue.instead.put("recover", () -> null);
     begin(queue.named());
     shop.insert("orders", 1);
-    String why = assertCode("RESOURCE_ERROR", shop.jta::commit).getMessage();
+    String why = assertNoEffect("RESOURCE_ERROR", shop.jta::commit).getMessage();
     assertTrue(why.contains("recover() does not list a branch that is prepared"), why);
     assertEquals("start end prepare rollback", queue.takeCalls());
     Shop.assertItems();

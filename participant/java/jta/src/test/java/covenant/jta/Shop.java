@@ -154,6 +154,14 @@ final class Shop implements AutoCloseable {
     return (AbortedException) ours;
   }
 
+  /** The call fails with this reason, and tells its caller that nothing took effect. */
+  static Exception assertNoEffect(String reason, Executable call) {
+    Exception error = assertThrows(Exception.class, call);
+    assertEquals(reason, Errors.reason(error), error::toString);
+    assertEquals(Effect.NOTHING, Errors.effect(error), error::toString);
+    return error;
+  }
+
   /** Both databases have exactly these items. */
   static void assertItems(Integer... items) {
     List<String> wanted = List.of(items).stream().map(String::valueOf).toList();
