@@ -387,7 +387,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
         : error;
   }
 
-  AbortedException connectionLost(String why, Throwable cause) {
+  static AbortedException connectionLost(String why, Throwable cause) {
     return new TransactionAbortedException("CONNECTION_LOST", why, cause)
         .withReason("DATABASE_UNREACHABLE");
   }

@@ -76,7 +76,8 @@ final class Enlisted {
   /** Ends the work for a commit. A cut of its connection may have rolled the branch back. */
   void endForCommit() {
     if (phase == Phase.DONE) {
-      throw state.fail("CONNECTION_LOST", "the connection to " + resource.name() + " was closed");
+      String why = "the connection to " + resource.name() + " was closed";
+      throw state.fail(Branch.connectionLost(why, null));
     }
     end(XAResource.TMSUCCESS);
   }

@@ -55,7 +55,7 @@ final class GuardedCall {
       statement.cancel();
     } else {
       String why = "the application aborted the connection to " + branch.name;
-      branch.state.fail(branch.connectionLost(why, null));
+      branch.state.fail(Branch.connectionLost(why, null));
       branch.lease.cut();
     }
     return null;

@@ -1,6 +1,7 @@
 package covenant.jta;
 
 import static covenant.jta.Shop.assertCode;
+import static covenant.jta.Shop.assertNoEffect;
 import static covenant.jta.Shop.items;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -255,6 +256,23 @@ class XaDatabasesTest extends WithItems {
       legacy.getConnection().createStatement().execute("SELECT 1");
       Servers.await("it is rolled back", () -> server.calls().equals("start end(fail) rollback"));
       assertCode("DEADLINE_EXCEEDED", shop.jta::commit);
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void aConnectionThatIsCutBeforeTheCommitIsNoUnknownOutcome(boolean isAlone) throws Throwable {
+    emptyTable("h2");
+    try (Replica replica = new Replica(Shop.CLIENT, "h2", 1)) {
+      replica.shop.jta.begin();
+      replica.insert(1);
+      Lease lease = replica.shop.covenant.transaction().core.branches().get(0).lease;
+      if (!isAlone) {
+        replica.shop.insert("orders", 1);
+      }
+      lease.cut();
+      assertNoEffect("DATABASE_UNREACHABLE", replica.shop.jta::commit);
+      assertEquals(List.of(List.of(), List.of()), List.of(rows("h2"), items("orders")));
     }
   }
 
