@@ -59,7 +59,7 @@ final class Artemis implements AutoCloseable {
   void start() throws IOException {
     process = Servers.java(Artemis.class.getName(), "" + port, directory.toString()).start();
     BufferedReader output = process.inputReader();
-    for (String line = ""; !line.equals(READY); line = output.readLine()) {
+    for (String line = ""; !READY.equals(line); line = output.readLine()) {
       assertNotNull(line, "the broker has ended");
     }
     Thread drain = new Thread(() -> discard(output));
