@@ -100,7 +100,7 @@ public final class Covenant implements AutoCloseable {
   }
 
   private void checkFree(String name) {
-    if (setup.names().contains(name)) {
+    if (setup.hasName(name)) {
       throw new IllegalArgumentException(
           name + " is the name of a database or an XA resource already; give each its own");
     }

@@ -172,7 +172,7 @@ public final class CovenantTransaction implements Transaction {
     core.add(
         own(),
         work -> {
-          if (core.setup.names().contains(participant)) {
+          if (core.setup.hasName(participant)) {
             throw new IllegalArgumentException(
                 participant + " is a database, which takes no operation; use its data source");
           }

@@ -62,6 +62,10 @@ final class Setup {
     return source;
   }
 
+  boolean hasName(String name) {
+    return sources.containsKey(name) || resources.containsKey(name);
+  }
+
   /** The databases and the XA resources. */
   Set<String> names() {
     Set<String> all = new TreeSet<>(sources.keySet());
