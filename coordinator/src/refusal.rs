@@ -166,12 +166,6 @@ pub(crate) fn of_join(why: JoinRefusal) -> Status {
              one whose data was used last. If that data is lost, `covenant participant retire` lets this one \
              join, and `covenant reconcile` lists what it lacks",
         ),
-        JoinRefusal::Resource => (
-            Code::FailedPrecondition,
-            "NAME_IN_USE",
-            "an XA resource has this name; choose another one or, if the resource is no longer used, free it with \
-             `covenant participant retire`",
-        ),
         JoinRefusal::TooManyParticipants => (
             Code::ResourceExhausted,
             "BOUND_REACHED",

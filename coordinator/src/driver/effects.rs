@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use covenant_rules::coordinator::{Alarm, AlarmCode, BranchView, Effect};
+use covenant_rules::coordinator::{Alarm, AlarmCode, BranchView, Effect, JoinRefusal, SessionId};
 use covenant_rules::{AbortReason, Lsn, Record, Xid};
 use tonic::Status;
 use tracing::Level;
 
-use super::{Driver, Phase};
+use super::{Driver, Phase, name_in_use};
 use crate::operators::Line;
 use crate::refusal;
 use crate::storage::append::push_record;
@@ -48,7 +48,7 @@ impl Driver {
                 Effect::Send { session, message } => self.send(session, message),
                 Effect::Reply { request, reply } => self.reply(request, reply),
                 Effect::Welcome(session) => self.welcome(session),
-                Effect::RefuseJoin(id, why) => self.end_session(id, Line::Refused, refusal::of_join(why)),
+                Effect::RefuseJoin(id, why) => self.refuse_join(id, why),
                 Effect::Replaced(session) => {
                     let why = "this session was replaced by a newer one of the same participant";
                     self.end_session(session, Line::Replaced, Status::aborted(why));
@@ -135,6 +135,16 @@ impl Driver {
             }
             is_other
         });
+    }
+
+    fn refuse_join(&mut self, id: SessionId, why: JoinRefusal) {
+        let status = match (why, self.sessions.open.get(&id)) {
+            (JoinRefusal::OtherLineageJoined, Some(session)) if self.machine.is_resource(&session.name) => {
+                name_in_use(&session.name, "an XA resource")
+            }
+            _ => refusal::of_join(why),
+        };
+        self.end_session(id, Line::Refused, status);
     }
 
     fn serving(&mut self) {

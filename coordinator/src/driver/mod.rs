@@ -243,12 +243,16 @@ impl Driver {
             traced.event(&event, &self.sessions.open);
         }
         let effects = self.machine.step(self.clock.step_time, event);
-        self.operators.tally.advance(self.clock.step_time);
-        self.operators.tally.step(is_tick, &effects, &self.machine);
-        if let Some(traced) = &mut self.operators.traced {
-            traced.effects(&effects, &self.sessions.open, &self.machine);
-        }
+        self.observe_step(is_tick, &effects);
         effects
+    }
+
+    fn observe_step(&mut self, is_tick: bool, effects: &[Effect]) {
+        self.operators.tally.advance(self.clock.step_time);
+        self.operators.tally.step(is_tick, effects, &self.machine);
+        if let Some(traced) = &mut self.operators.traced {
+            traced.effects(effects, &self.sessions.open, &self.machine);
+        }
     }
 
     /// Hands this round's appends to the journal, then releases its sends, one batch per participant.

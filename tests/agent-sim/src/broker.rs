@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use covenant_agent::scan::{self, Instruction, Listed, Question};
 use covenant_agent::{BranchId, Undecided, Verdict};
-use covenant_rules::coordinator::{Event, ResourceDecided, View};
+use covenant_rules::coordinator::{Event, ResourceDecided, ResourceEvent, View};
 use covenant_rules::{AbortReason, Decision, Heuristic, Name, Record};
 
 use crate::world::{Caller, Checked, IDS_PER_CALLER, Plant, World};
@@ -112,7 +112,7 @@ impl World {
 
     fn ask(&mut self, at: usize) -> Checked {
         let listed = self.broker.replicas[at].listing.take().unwrap_or_default();
-        self.coordinate(0, Event::Resource(name()))?;
+        self.coordinate_resource(ResourceEvent::Register(name()))?;
         let server = &mut self.servers[0];
         let (beside, times) = (&mut server.beside.0, (self.now, self.now - server.started));
         let seen = (&mut beside.seen, &beside.abandoned);
@@ -168,7 +168,7 @@ impl World {
                     due,
                     known,
                 };
-                return self.coordinate(0, Event::ResourceDecided(decided));
+                return self.coordinate_resource(ResourceEvent::Decided(decided));
             }
             (Instruction::Finish(Decision::Commit), _) => self.see("a scan commits"),
             (Instruction::Finish(Decision::Abort), _) => self.see("a scan rolls back"),

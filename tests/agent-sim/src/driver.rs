@@ -90,7 +90,19 @@ impl World {
     }
 
     pub(crate) fn coordinate(&mut self, server: usize, event: coordinator::Event) -> Checked {
-        for effect in self.servers[server].step(self.now, event) {
+        let effects = self.servers[server].step(self.now, event);
+        self.carry_out(server, effects)
+    }
+
+    pub(crate) fn coordinate_resource(&mut self, event: coordinator::ResourceEvent) -> Checked {
+        let server = &mut self.servers[0];
+        let effects = server.machine.step_resource(self.now - server.started, event);
+        server.store(&effects);
+        self.carry_out(0, effects)
+    }
+
+    fn carry_out(&mut self, server: usize, effects: Vec<coordinator::Effect>) -> Checked {
+        for effect in effects {
             match effect {
                 coordinator::Effect::Send { session, message } => {
                     if let Some(agent) = self.agent_of(session) {

@@ -268,7 +268,7 @@ impl World {
         }
         let in_broker = self.setup.has_broker.then(|| branch(100));
         if self.setup.has_broker {
-            self.coordinate(0, coordinator::Event::Resource(broker::name()))?;
+            self.coordinate_resource(coordinator::ResourceEvent::Register(broker::name()))?;
             let dropped = (fault == Some(&Fault::PrepareTwice)).then(|| branch(200));
             for id in in_broker.iter().cloned().chain(dropped) {
                 self.broker.branches.entry(id).or_default();

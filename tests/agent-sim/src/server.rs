@@ -149,7 +149,7 @@ impl Server {
         effects
     }
 
-    fn store(&mut self, effects: &[Effect]) {
+    pub(crate) fn store(&mut self, effects: &[Effect]) {
         for effect in effects {
             match effect {
                 Effect::Append { lsn, record, .. } => {

@@ -105,7 +105,6 @@ pub(crate) fn join_refusal(why: JoinRefusal) -> &'static str {
         JoinRefusal::Outdated => "a newer one of the same participant is joined",
         JoinRefusal::IncarnationConflict => "another start with the same counter is joined",
         JoinRefusal::RolledBack => "it lacks what it acknowledged",
-        JoinRefusal::Resource => "an XA resource has the name",
         JoinRefusal::TooManyParticipants => "there is no room for another participant",
     }
 }

@@ -3,7 +3,7 @@
 use covenant_agent::scan::{self, Instruction, Listed, Question};
 use covenant_agent::xa::{RESOURCE_SERVER, Tag, XaId};
 use covenant_agent::{Undecided, Verdict};
-use covenant_rules::coordinator::{Event, Refusal, ResourceDecided, View};
+use covenant_rules::coordinator::{Refusal, ResourceDecided, ResourceEvent, View};
 use covenant_rules::{Decision, Heuristic, Name};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -61,7 +61,7 @@ impl Driver {
             .is_some_and(|one| one.summary.server != RESOURCE_SERVER);
         if !has_agent {
             self.databases.agents.check_room(name)?;
-            self.step(Event::Resource(name.clone()));
+            self.step_resource(ResourceEvent::Register(name.clone()));
         }
         if !self.machine.is_resource(name) {
             if !has_agent && self.machine.participant(name).is_none() {
@@ -73,6 +73,13 @@ impl Driver {
         }
         self.show_resource(name);
         Ok(())
+    }
+
+    fn step_resource(&mut self, event: ResourceEvent) {
+        self.clock.step_time = self.clock.now();
+        let effects = self.machine.step_resource(self.clock.step_time, event);
+        self.observe_step(false, &effects);
+        self.perform(effects);
     }
 
     fn show_resource(&mut self, name: &Name) {
@@ -197,7 +204,7 @@ impl Driver {
     fn record_decided(&mut self, name: &Name, view: &View, (what, due): (Heuristic, Decision)) {
         let Some(xid) = view.xid else { return };
         if let Ok(known) = self.check_lookup(self.transactions.archive.by_xid(xid)) {
-            self.step(Event::ResourceDecided(ResourceDecided {
+            self.step_resource(ResourceEvent::Decided(ResourceDecided {
                 xid,
                 resource: name.clone(),
                 what,

@@ -3,7 +3,7 @@
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 
-use super::{Execute, Order, RequestId, ResourceDecided, SessionId, View};
+use super::{Execute, Order, RequestId, SessionId, View};
 use crate::orders::Denial;
 use crate::{
     AbortReason, Hello, Lsn, Millis, Name, Operator, Outcome, Quarantined, Record, ToCoordinator,
@@ -84,10 +84,6 @@ pub enum Event {
         /// The id in that request.
         transaction_id: TransactionId,
     },
-    /// A replica of an application has an XA resource under this name (X1).
-    Resource(Name),
-    /// An XA resource has ended a branch by a heuristic decision (X7).
-    ResourceDecided(ResourceDecided),
     /// An archived outcome does not decode. It stays in the archive, and its id and attempt get UNKNOWN (Q5, R3). The
     /// driver reports this before the event that needed the outcome.
     Quarantined(Quarantined),
@@ -200,7 +196,7 @@ impl Refusal {
 pub enum JoinRefusal {
     /// Replay is not over; the participant should reconnect.
     Recovering,
-    /// Another lineage of this name is joined and alive.
+    /// Another lineage of this name is joined and alive, or an XA resource has the name (X1).
     OtherLineageJoined,
     /// A newer session of the same participant is joined.
     Outdated,
@@ -210,8 +206,6 @@ pub enum JoinRefusal {
     RolledBack,
     /// The bound `max_participants` is reached.
     TooManyParticipants,
-    /// An XA resource has the name, and its branches could no longer be finished (X1).
-    Resource,
 }
 
 /// A problem that operators should know about. Its code is stable.

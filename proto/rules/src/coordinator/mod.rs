@@ -52,7 +52,7 @@ pub use member::SessionId;
 pub use notes::{Moment, Timeline};
 pub use presumed_commit::MAX_COLLECTING;
 pub use request::{Execute, Order, RequestId};
-pub use resources::ResourceDecided;
+pub use resources::{ResourceDecided, ResourceEvent};
 pub use retention::Archived;
 pub use sessions::ParticipantView;
 pub use times::MAX_NOTED_RETRIES;
@@ -278,13 +278,7 @@ impl Coordinator {
 
     /// Takes one event at `now` (milliseconds since the start, never falling) and returns what to do, in order.
     pub fn step(&mut self, now: Millis, event: Event) -> Vec<Effect> {
-        assert!(
-            now >= self.now,
-            "the monotonic clock ran backwards: {} after {}",
-            now,
-            self.now
-        );
-        self.now = now;
+        self.advance_to(now);
         match event {
             Event::Clock(wall) => {
                 self.clock_offset = i64::try_from(wall).unwrap_or(i64::MAX) - now.cast_signed();
@@ -323,14 +317,22 @@ impl Coordinator {
                 request,
                 transaction_id,
             } => self.caller_left(request, &transaction_id),
-            Event::Resource(name) => self.register_resource(&name),
-            Event::ResourceDecided(decided) => self.resource_decided(&decided),
             Event::Quarantined(quarantined) => self.quarantine.insert(&quarantined),
             Event::Durable(lsn) => self.durable(lsn),
             Event::Tick => {}
         }
         self.fire();
         core::mem::take(&mut self.effects)
+    }
+
+    fn advance_to(&mut self, now: Millis) {
+        assert!(
+            now >= self.now,
+            "the monotonic clock ran backwards: {} after {}",
+            now,
+            self.now
+        );
+        self.now = now;
     }
 
     /// Hands back the list of a performed step, so that the next step reuses its allocation.

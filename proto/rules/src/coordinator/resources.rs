@@ -4,9 +4,20 @@
 //! is sent nothing and owes nothing. So a version that knows no resources reads such a log correctly.
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
-use super::{Coordinator, differs};
-use crate::{Decision, Heuristic, Lineage, Name, Outcome, Xid};
+use super::{Coordinator, Effect, differs};
+use crate::{Decision, Heuristic, Lineage, Millis, Name, Outcome, Xid};
+
+/// What a scan tells the machine. These are not variants of [`super::Event`], because released programs match that.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum ResourceEvent {
+    /// A replica of an application has an XA resource under this name (X1).
+    Register(Name),
+    /// An XA resource has ended a branch by a heuristic decision (X7).
+    Decided(ResourceDecided),
+}
 
 /// A heuristic decision of an XA resource.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -24,6 +35,17 @@ pub struct ResourceDecided {
 }
 
 impl Coordinator {
+    /// As [`Coordinator::step`], for an event of an XA resource.
+    pub fn step_resource(&mut self, now: Millis, event: ResourceEvent) -> Vec<Effect> {
+        self.advance_to(now);
+        match event {
+            ResourceEvent::Register(name) => self.register_resource(&name),
+            ResourceEvent::Decided(decided) => self.resource_decided(&decided),
+        }
+        self.fire();
+        core::mem::take(&mut self.effects)
+    }
+
     /// Whether an XA resource has this name.
     #[must_use]
     pub fn is_resource(&self, name: &Name) -> bool {
@@ -39,7 +61,7 @@ impl Coordinator {
     }
 
     /// X1: a resource takes no name from a participant, however long that has been away.
-    pub(super) fn register_resource(&mut self, name: &Name) {
+    fn register_resource(&mut self, name: &Name) {
         let is_free = match self.participants.get(name) {
             Some(known) => known.is_retired() && known.is_idle(),
             None => self.participants.len() < self.limits.max_participants,
@@ -49,7 +71,7 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn resource_decided(&mut self, decided: &ResourceDecided) {
+    fn resource_decided(&mut self, decided: &ResourceDecided) {
         let ResourceDecided { xid, what, due, .. } = *decided;
         let (name, known) = (&decided.resource, decided.known.as_deref());
         // Another branch of the resource may have ended in another way, and must not replace the first report.

@@ -225,7 +225,7 @@ impl Coordinator {
             return full.then_some(JoinRefusal::TooManyParticipants);
         };
         if known.is_resource() {
-            return Some(JoinRefusal::Resource);
+            return Some(JoinRefusal::OtherLineageJoined);
         }
         let same = known
             .sessions
