@@ -15,34 +15,46 @@ use super::looks::inspect;
 use super::*;
 
 const AT_B: &str = "Participants > Branches at ledger-b";
+const AGREE: &str = "The books agree";
+const UNSURE: &str = "No difference was found";
 
 #[tokio::test]
 async fn a_corrupt_log_and_lost_disks_are_fixed() -> Result<()> {
     let browser = &Browser::start().await?;
-    coordinator_restored(browser).await?;
-    coordinator_replaced(browser).await?;
-    ledger_restored(browser).await?;
-    corrupt_log(browser).await
+    coordinator_restored(browser).await.context("a restored log")?;
+    coordinator_replaced(browser).await.context("a new log")?;
+    ledger_restored(browser).await.context("a restored ledger")?;
+    corrupt_log(browser).await.context("a corrupt log")
 }
 
-async fn books_agree(browser: &Browser, cluster: &Cluster, bob: i64) -> Result<()> {
-    eventually(async || json!({"bob": cluster.bob().await?}).has(&format!("bob={bob}"))).await?;
-    finds(browser, "Books > Compare", &["The books agree"]).await
-}
-
-async fn books_are_unsure(browser: &Browser, cluster: &Cluster) -> Result<()> {
-    eventually(async || json!({"bob": cluster.bob().await?}).has("bob=5")).await?;
-    finds(browser, "Books > Compare", &["No difference was found"]).await
+/// Compares the books once both ledgers have finished their branches. Each ledger learns of a manual decision only when
+/// it next asks the coordinator, and the comparison does not update itself.
+async fn books_show(browser: &Browser, cluster: &Cluster, bob: i64, verdict: &str) -> Result<()> {
+    eventually(async || {
+        for who in [Who::LedgerA, Who::LedgerB] {
+            let holds = cluster.ledger(who).await?.holds;
+            ensure!(holds.is_empty(), "{who:?} holds {holds:?}");
+        }
+        json!({"bob": cluster.bob().await?}).has(&format!("bob={bob}"))
+    })
+    .await?;
+    finds(browser, "Books > Compare", &[verdict]).await
 }
 
 /// The decisions of T100, which committed, and of U200, which aborted, cannot be read; nor can a record about nothing known.
+/// Both ledgers are in doubt about T100.
 async fn corrupt_log(browser: &Browser) -> Result<()> {
-    let mut cluster = Cluster::crashing(Who::LedgerB, "p.vote.sent:T100").await?;
+    let mut cluster = Plan::new()?
+        .crash_at(Who::LedgerA, "p.vote.sent:T100")
+        .crash_at(Who::LedgerB, "p.vote.sent:T100")
+        .start()
+        .await?;
     cluster
         .execute(&Transfer::new("U200", OPENING + 1))
         .await?
         .is("ABORTED")?;
     cluster.commits(&Transfer::new("T100", 5)).await?;
+    cluster.ledger_a.died_at("p.vote.sent").await?;
     cluster.ledger_b.died_at("p.vote.sent").await?;
     cluster.coordinator.kill()?;
     let decisions = [
@@ -55,7 +67,9 @@ async fn corrupt_log(browser: &Browser) -> Result<()> {
         }
     };
     rewrite(&cluster.coordinator.data_dir(), corrupt, Some(200)).await?;
-    tokio::try_join!(cluster.coordinator.restart(), cluster.ledger_b.restart())?;
+    cluster.coordinator.restart().await?;
+    tokio::try_join!(cluster.ledger_a.restart(), cluster.ledger_b.restart())?;
+    cluster.wait_joined().await?;
     let _page = visit(browser, &cluster).await?;
     finds(browser, "Show details > T100", &["UNKNOWN: "]).await?;
     browser.go("Quarantine").await?;
@@ -66,7 +80,7 @@ async fn corrupt_log(browser: &Browser) -> Result<()> {
     run_command(browser, "Quarantine > U200 | Abort manually", "U200", MANUAL).await?;
     run_command(browser, "Quarantine > Dismiss", "", DONE).await?;
     cluster.outcome("U200").await?.is("ABORTED")?;
-    books_are_unsure(browser, &cluster).await?;
+    books_show(browser, &cluster, 5, UNSURE).await?;
     finds(browser, "Overview", &["Healthy"]).await
 }
 
@@ -99,7 +113,7 @@ async fn coordinator_restored(browser: &Browser) -> Result<()> {
     run_command(browser, "Serve again", "", DONE).await?;
     cluster.wait_joined().await?;
     run_command(browser, &format!("{AT_B} > Follow the peers"), LEDGER_B, MANUAL).await?;
-    books_are_unsure(browser, &cluster).await?;
+    books_show(browser, &cluster, 5, UNSURE).await?;
     run_command(browser, "Heuristics > For all | Forget", "", DONE).await?;
     finds(browser, "Show the current state", &["No heuristic is open"]).await
 }
@@ -111,7 +125,7 @@ async fn coordinator_replaced(browser: &Browser) -> Result<()> {
     tokio::try_join!(cluster.coordinator.restart(), cluster.ledger_b.restart())?;
     let _page = visit(browser, &cluster).await?;
     run_command(browser, &format!("{AT_B} > Commit manually"), "T", MANUAL).await?;
-    books_are_unsure(browser, &cluster).await?;
+    books_show(browser, &cluster, 5, UNSURE).await?;
     run_command(browser, &format!("{AT_B} > Forget"), "", DONE).await?;
     finds(browser, "Show the current state", &["No branch waits here"]).await
 }
@@ -125,12 +139,13 @@ async fn ledger_restored(browser: &Browser) -> Result<()> {
     let _page = visit(browser, &cluster).await?;
     run_command(browser, "Participants > ledger-b > Retire", LEDGER_B, DONE).await?;
     cluster.ledger_b.restart().await?;
+    cluster.wait_joined().await?;
     browser.go("Books > Compare > Book the correction").await?;
     browser
         .sees(&["0.05 THB moves from ledger-b/@clearing to ledger-b/bob"])
         .await?;
     confirm(browser, "correction:ledger-b:T", DONE).await?;
-    books_agree(browser, &cluster, 5).await
+    books_show(browser, &cluster, 5, AGREE).await
 }
 
 #[tokio::test]
@@ -170,7 +185,7 @@ async fn held_money_is_freed_without_a_coordinator_and_a_wrong_decision_is_corre
     }
     run_command(browser, "Book the correction", "correction:ledger-b:T", DONE).await?;
     run_command(browser, "Heuristics > Forget", "", DONE).await?;
-    books_agree(browser, &cluster, 100_000).await?;
+    books_show(browser, &cluster, 100_000, AGREE).await?;
     finds(browser, "Overview", &["Healthy"]).await
 }
 
