@@ -30,14 +30,8 @@ async fn a_corrupt_log_and_lost_disks_are_fixed() -> Result<()> {
 /// Compares the books once both ledgers have finished their branches. Each ledger learns of a manual decision only when
 /// it next asks the coordinator, and the comparison does not update itself.
 async fn books_show(browser: &Browser, cluster: &Cluster, bob: i64, verdict: &str) -> Result<()> {
-    eventually(async || {
-        for who in [Who::LedgerA, Who::LedgerB] {
-            let holds = cluster.ledger(who).await?.holds;
-            ensure!(holds.is_empty(), "{who:?} holds {holds:?}");
-        }
-        json!({"bob": cluster.bob().await?}).has(&format!("bob={bob}"))
-    })
-    .await?;
+    cluster.quiet(WAIT_LIMIT).await?;
+    json!({"bob": cluster.bob().await?}).has(&format!("bob={bob}"))?;
     finds(browser, "Books > Compare", &[verdict]).await
 }
 
