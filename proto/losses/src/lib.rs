@@ -9,6 +9,7 @@ mod commits;
 mod inventory;
 mod list;
 mod other_logs;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -21,3 +22,4 @@ pub use covenant_proto::v1::Loss;
 pub use inventory::Inventory;
 pub use list::{Losses, of_view};
 pub use other_logs::{MAX_OTHER_BRANCHES, MAX_OTHER_LOGS, OtherLogs, OwnLog, Remains, log_began};
+pub use snapshots::is_uncommitted;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use covenant_agent::{BranchId, Marks};
-use covenant_rules::{Decision, Lineage, Lsn};
+use covenant_rules::{Decision, Lineage, Lsn, Noted};
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum State {
@@ -37,6 +37,8 @@ pub(crate) struct Database {
     pub(crate) positions: BTreeMap<Lineage, Lsn>,
     /// The last start of the agent, for each installation.
     pub(crate) incarnations: [u64; 2],
+    /// The stamp of the last hold. A failover takes it back.
+    pub(crate) stamp: Noted<u64>,
 }
 
 impl Database {
@@ -68,6 +70,7 @@ impl Database {
     }
 
     pub(crate) fn disturb(&mut self, id: &BranchId, state: State) {
+        self.stamp.0 = 0;
         if let Some(branch) = self.branches.get_mut(id) {
             (branch.state, branch.has_proof, branch.was_disturbed) = (state, false, true);
         }
@@ -84,6 +87,7 @@ impl Database {
             (branch.state, branch.has_proof) = (state, has_proof);
         }
         (self.marks, self.positions) = (copy.marks.clone(), copy.positions.clone());
+        self.stamp.0 = copy.stamp.0;
     }
 
     pub(crate) fn restart(&mut self) {

@@ -101,7 +101,7 @@ impl World {
         self.carry_out(0, effects)
     }
 
-    fn carry_out(&mut self, server: usize, effects: Vec<coordinator::Effect>) -> Checked {
+    pub(crate) fn carry_out(&mut self, server: usize, effects: Vec<coordinator::Effect>) -> Checked {
         for effect in effects {
             match effect {
                 coordinator::Effect::Send { session, message } => {

@@ -1,9 +1,9 @@
-//! Runs the real machines of the agent and the coordinator in a simulated world with faults, and checks protocol.md, sections 15 and 17.
+//! Runs the real machines of the agent and the coordinator in a simulated world with faults, and checks protocol.md, sections 15, 17 and 18.
 //!
 //! A database is only its list of prepared branches and its proofs here. SQL, locks, sessions of a database, operators'
 //! commands other than retiring a name, quarantined records, lasting failures, limits and lists of several branches are not simulated.
 //! Odd seeds also have accidents: databases and the coordinator's log go back to earlier states. Every third seed has an XA
-//! resource too.
+//! resource too, and two of five have a reader of snapshots.
 #![allow(clippy::print_stdout, reason = "the report is this program's output")]
 
 mod accidents;
@@ -14,6 +14,7 @@ mod driver;
 mod ending;
 mod joining;
 mod moves;
+mod reader;
 mod search;
 mod server;
 #[cfg(test)]
@@ -29,13 +30,14 @@ use world::{Budget, Checked, Plant, Setup};
 
 /// From so many seeds on, each of the situations must have happened: otherwise the checks prove little.
 const ENOUGH_SEEDS: u64 = 1_000;
-const SITUATIONS: [&str; 22] = [
+const SITUATIONS: [&str; 25] = [
     "a resource's branch is left to an operator",
     "a resource's mismatch is recorded",
     "a scan commits",
     "a scan rolls back",
     "abandoned id fenced",
     "aborted",
+    "commit waited for a hold",
     "committed again",
     "committed",
     "finished while refused",
@@ -49,6 +51,8 @@ const SITUATIONS: [&str; 22] = [
     "old copy refused",
     "proof deleted",
     "second claim aborted",
+    "snapshot refused for a prepared branch",
+    "snapshot with a commit",
     "span of time listed",
     "two replicas finish one branch",
     "undecided branch shown",

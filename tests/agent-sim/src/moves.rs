@@ -36,6 +36,8 @@ pub(crate) enum Move {
     Report(usize),
     Sweep(usize),
     Broker(Step),
+    /// The reader of snapshots takes its next step.
+    Read,
     Wait,
     Fault(Fault),
 }
@@ -232,6 +234,7 @@ impl World {
                 self.budget.sweeps = self.budget.sweeps.saturating_sub(begins.into());
                 self.step_broker(step)
             }
+            Move::Read => self.read(),
             Move::Wait => {
                 self.budget.waits = self.budget.waits.saturating_sub(1);
                 self.wait(WAIT_MS)

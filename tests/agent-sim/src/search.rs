@@ -34,6 +34,10 @@ pub(crate) fn simulate(
     // Each run has its own pace, and its own agent whose requests are slow.
     let (calm, slow) = (random.usize(2..24), random.usize(..4));
     for _ in 0..MAX_MOVES {
+        if seed % 5 < 2 && setup.databases == 2 && random.usize(..calm) < 2 {
+            path.push(Move::Read);
+            world.make(Move::Read)?;
+        }
         let mut moves = if random.usize(..calm) == 0 {
             world.faults()
         } else {

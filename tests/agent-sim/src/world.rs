@@ -11,6 +11,7 @@ use covenant_rules::{Decision, Floor, Lineage, Name, Noted, ToCoordinator, Trans
 use crate::accidents::Accidents;
 use crate::broker::Broker;
 use crate::database::Database;
+use crate::reader::Reader;
 use crate::server::Server;
 
 /// A result whose error says which promise was broken.
@@ -80,6 +81,16 @@ pub(crate) enum Plant {
     ScanGuesses,
     /// X7: a resource forgets a mismatch before the log has it.
     ForgetUnrecorded,
+    /// N3: the snapshots are opened as soon as the hold begins.
+    HoldWithoutDrain,
+    /// N4: a snapshot without the stamp is used.
+    HoldIgnoresStamp,
+    /// N5: the prepared branches are not judged.
+    HoldIgnoresPrepared,
+    /// N5: a database with an unsettled loss is read.
+    HoldIgnoresLosses,
+    /// N6: the answer to the release is ignored.
+    HoldUnconfirmed,
 }
 
 /// What stays the same during a run.
@@ -197,6 +208,7 @@ pub(crate) struct World {
     /// Whether the log was restored, put back or lost. It is SUSPECT then, or a new one.
     pub(crate) was_replaced: bool,
     pub(crate) accidents: Noted<Accidents>,
+    pub(crate) reader: Noted<Reader>,
     /// The situations that this run has met.
     pub(crate) seen: Noted<BTreeSet<&'static str>>,
 }
@@ -221,6 +233,7 @@ impl World {
             has_expired: false,
             was_replaced: false,
             accidents: Noted::default(),
+            reader: Noted::default(),
             seen: Noted::default(),
         };
         for server in 0..installations {

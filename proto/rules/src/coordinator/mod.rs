@@ -17,6 +17,7 @@ mod durable_state;
 mod event;
 mod forgetting;
 mod heuristics;
+mod hold;
 mod holder;
 mod idempotency;
 mod inquiry;
@@ -48,6 +49,7 @@ pub use attempt::State;
 pub use durable_state::Fold;
 pub use durable_state::{Cleared, DurableState, HeuristicEntry, Holder, Open, Resolved};
 pub use event::{Alarm, AlarmCode, Effect, Event, JoinRefusal, Refusal, Reply};
+pub use hold::{MAX_HOLD_MS, NoHold};
 pub use member::SessionId;
 pub use notes::{Moment, Timeline};
 pub use presumed_commit::MAX_COLLECTING;
@@ -151,6 +153,7 @@ pub struct Coordinator {
     pending_commands: BTreeMap<Lsn, RequestId>,
     retention: Retention,
     presumed: PresumedCommit,
+    holds: hold::Holds,
     /// SUSPECT is appended but not durable. Presumption stops already.
     suspecting: bool,
     ended: Noted<Ended>,
@@ -210,6 +213,7 @@ impl Coordinator {
             forgetting: BTreeMap::new(),
             pending_commands: BTreeMap::new(),
             presumed: PresumedCommit::default(),
+            holds: hold::Holds::default(),
             suspecting: false,
             ended: Noted::default(),
             retention: Retention::new(identity.archived, &limits),
@@ -344,7 +348,8 @@ impl Coordinator {
     /// When the next `Tick` is due, in milliseconds since the start.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Millis> {
-        self.deadlines.next().into_iter().chain(self.timers.next()).min()
+        let all = [self.deadlines.next(), self.timers.next(), self.holds.deadline()];
+        all.into_iter().flatten().min()
     }
 
     /// The durable state, for a checkpoint at [`Coordinator::position`].
@@ -448,6 +453,7 @@ impl Coordinator {
     }
 
     fn fire(&mut self) {
+        self.review_hold();
         for _ in 0..MAX_FIRED {
             if !self.serving {
                 return;

@@ -176,11 +176,14 @@ impl Coordinator {
         if transaction.state != State::Preparing || !all_in {
             return;
         }
+        transaction.set_timer(xid, None, &mut self.deadlines);
+        if self.holds.delays(xid) {
+            return;
+        }
         transaction.state = State::Deciding;
         transaction.decided = decided;
         transaction.times.0.decided = At::some(self.now);
         let outcome = Arc::new(transaction.outcome(xid));
-        transaction.set_timer(xid, None, &mut self.deadlines);
         self.append(Record::Commit(outcome), true);
     }
 

@@ -228,7 +228,7 @@ impl Bench {
         self.effects.len()
     }
 
-    fn perform(&mut self, effects: Vec<Effect>) -> Vec<String> {
+    pub(super) fn perform(&mut self, effects: Vec<Effect>) -> Vec<String> {
         self.effects = effects;
         self.keep();
         self.shown()

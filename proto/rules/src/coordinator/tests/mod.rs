@@ -16,6 +16,7 @@ mod bounds;
 mod databases;
 mod floods;
 mod heuristics;
+mod holds;
 mod idempotency;
 mod inquiry;
 mod notes;
