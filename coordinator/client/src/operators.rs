@@ -1,6 +1,7 @@
 //! The client of OperatorService: status, lists, admin commands and the audit.
 
 mod databases;
+mod holds;
 mod losses;
 
 use std::time::Duration;

@@ -5,6 +5,7 @@
 
 mod agents;
 pub(crate) mod failures;
+mod holds;
 mod lookups;
 mod resources;
 pub(crate) mod wait_graph;
@@ -19,6 +20,7 @@ use agents::Agents;
 pub(crate) use agents::{
     Database, DatabaseBranch, MAX_REPORTED_BRANCHES, Report, State, Stream, is_prepared, millis, word,
 };
+pub(crate) use holds::Stamper;
 pub(crate) use lookups::Lookup;
 use lookups::Lookups;
 pub(crate) use resources::{ListedBranch, Resource, ScanResourceResponse, heuristic_of};
@@ -33,6 +35,7 @@ pub(crate) struct Databases {
     pub(crate) other_logs: OtherLogs,
     /// The identities that lacked no commit when they came to take a name from another, as a schema does that was renamed.
     pub(crate) whole_copies: BTreeMap<Name, Lineage>,
+    pub(crate) holds: holds::Holds,
     pub(crate) lookups: Lookups,
     pub(crate) resources: BTreeMap<Name, Resource>,
     pub(crate) waits: Waits,

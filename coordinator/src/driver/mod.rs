@@ -42,6 +42,7 @@ use crate::storage::recovery::Recovered;
 use crate::transactions::Transactions;
 use crate::transactions::sessions::Sessions;
 use crate::{Config, Error};
+pub(crate) use databases::holds::{hold_broken, not_whole};
 pub(crate) use databases::lost_commits::SWEEP_GRACE_MS;
 pub(crate) use databases::scans::{Scanned, name_in_use};
 use handle::Call;
@@ -164,6 +165,7 @@ impl Driver {
                 () = std::future::ready(()), if self.transactions.expiring => self.transactions.expire()?,
                 () = std::future::ready(()), if self.sagas.expiring => self.expire_sagas()?,
             }
+            self.tend_hold();
             self.tick_sagas();
             self.run_sagas();
             self.lifecycle.failed.take().map_or(Ok(()), Err)?;

@@ -37,12 +37,15 @@ use covenant_proto::v1::operator_service_server::OperatorServiceServer;
 use covenant_proto::v1::participant_service_server::ParticipantServiceServer;
 use covenant_proto::v1::resource_service_server::ResourceServiceServer;
 use covenant_proto::v1::saga_service_server::SagaServiceServer;
+use covenant_proto::v1::snapshot_service_server::SnapshotServiceServer;
+use covenant_proto::v1::stamp_service_server::StampServiceServer;
 use covenant_proto::v1::step_key_service_server::StepKeyServiceServer;
 use covenant_proto::v1::transaction_service_server::TransactionServiceServer;
 use futures_util::{FutureExt, TryStreamExt};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::body::Body;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -51,6 +54,7 @@ use tower::util::{MapRequestLayer, MapResponseLayer};
 use crate::driver::{Handle, Phase};
 use crate::transactions::send_queue::max_send_queue_bytes;
 use crate::{Config, Error};
+use databases::admission_service::AdmissionApi;
 use databases::database_service::DatabaseApi;
 pub(crate) use databases::local_agents::Arrivals;
 use databases::{agent_service, inventory_service, local_agents, lock_service, loss_service};
@@ -86,18 +90,22 @@ pub(crate) async fn serve(
     let (reporter, health) = tonic_health::server::health_reporter();
     report_health(reporter, &handle).await;
     let transactions = transactions(&config, handle.clone());
-    // Both servers use this one service, so that its sessions get their ids from one counter.
-    let participants = participants(&config, handle.clone());
-    let agents = AgentServiceServer::new(agent_service::AgentApi(handle.clone()));
-    let admission = AdmissionServiceServer::new(databases::admission_service::AdmissionApi(handle.clone()));
     let cluster = ClusterServiceServer::new(cluster_service::ClusterApi(handle.clone()));
-    let locks = LockServiceServer::new(lock_service::LockApi(handle.clone()));
-    let inventory = InventoryServiceServer::new(inventory_service::InventoryApi(handle.clone()));
+    let snapshots = databases::snapshot_service::SnapshotApi::new(handle.clone());
     let unread = Unread::new(MAX_UNREAD_PAGE_BYTES);
     let sagas = saga_service::SagaApi {
         handle: handle.clone(),
     };
-    let history = HistoryServiceServer::new(sagas.clone()).max_decoding_message_size(MAX_FRAME_BYTES);
+    // Both servers use these same services, so that sessions get their ids from one counter.
+    let for_agents = Routes::new(participants(&config, handle.clone()))
+        .add_service(AgentServiceServer::new(agent_service::AgentApi(handle.clone())))
+        .add_service(LockServiceServer::new(lock_service::LockApi(handle.clone())))
+        .add_service(InventoryServiceServer::new(inventory_service::InventoryApi(
+            handle.clone(),
+        )))
+        .add_service(AdmissionServiceServer::new(AdmissionApi(handle.clone())))
+        .add_service(StampServiceServer::new(snapshots.clone()))
+        .add_service(HistoryServiceServer::new(sagas.clone()).max_decoding_message_size(MAX_FRAME_BYTES));
     let operators = operator_service::OperatorApi {
         handle: handle.clone(),
         store: config.store(),
@@ -108,12 +116,7 @@ pub(crate) async fn serve(
         .inspect_ok(|connection| open.add(&connection.visitor()));
     let local = Server::builder()
         .layer(cluster_service::OwnerLayer(member.clone()))
-        .add_service(participants.clone())
-        .add_service(agents.clone())
-        .add_service(locks.clone())
-        .add_service(inventory.clone())
-        .add_service(admission.clone())
-        .add_service(history.clone())
+        .add_routes(for_agents.clone())
         .serve_with_incoming(local_agents::Incoming::new(arrivals));
     let server = Server::builder()
         .accept_http1(true)
@@ -125,23 +128,19 @@ pub(crate) async fn serve(
         .http2_keepalive_interval(Some(Duration::from_millis(sessions.keep_alive_interval_ms)))
         .http2_keepalive_timeout(Some(Duration::from_millis(sessions.keep_alive_timeout_ms)))
         .max_concurrent_streams(Some(MAX_CONCURRENT_STREAMS))
+        .add_routes(for_agents)
         .add_service(health.max_decoding_message_size(MAX_HEALTH_REQUEST_BYTES))
         .add_service(backups)
         .add_service(cluster)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?)
         .add_service(transactions)
-        .add_service(participants)
-        .add_service(agents)
-        .add_service(locks)
-        .add_service(inventory)
-        .add_service(admission)
         .add_service(LossServiceServer::new(loss_service::LossApi(handle.clone())))
         .add_service(DatabaseServiceServer::new(DatabaseApi(handle.clone())))
         .add_service(FailureServiceServer::new(DatabaseApi(handle.clone())))
         .add_service(ResourceServiceServer::new(DatabaseApi(handle.clone())))
+        .add_service(SnapshotServiceServer::new(snapshots))
         .add_service(SagaServiceServer::new(sagas.clone()))
-        .add_service(history)
         .add_service(StepKeyServiceServer::new(sagas.clone()))
         .add_service(DefinitionServiceServer::new(sagas.clone()))
         .add_service(ActionServiceServer::new(sagas).max_decoding_message_size(MAX_FRAME_BYTES))
@@ -253,6 +252,8 @@ async fn set_health(reporter: &HealthReporter, phase: Phase) {
         "covenant.v1.DatabaseService",
         "covenant.v1.FailureService",
         "covenant.v1.ResourceService",
+        "covenant.v1.SnapshotService",
+        "covenant.v1.StampService",
         "covenant.v1.AgentService",
         "covenant.v1.LockService",
         "covenant.v1.LossService",

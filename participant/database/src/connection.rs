@@ -84,6 +84,16 @@ impl Database {
         }
     }
 
+    /// Opens a connection for a login that may be unable to write.
+    pub(crate) async fn connect_to_read(&self) -> Result<Connection, Error> {
+        match &self.kind {
+            Kind::Postgres(server) => Ok(Connection::Postgres(
+                in_time(server.connect_to_read()).await?.into(),
+            )),
+            Kind::MySql(_) => self.connect().await,
+        }
+    }
+
     /// Opens a further connection.
     pub(crate) async fn connect(&self) -> Result<Connection, Error> {
         match &self.kind {
@@ -104,6 +114,14 @@ impl Connection {
         match self {
             Self::Postgres(_) => "covenant_agent.",
             Self::MySql(_) => "covenant_",
+        }
+    }
+
+    /// Ends the connection in a way that the server does not log as a failure.
+    pub(crate) async fn close(mut self) {
+        match self {
+            Self::Postgres(_) => drop(self.rows("ROLLBACK").await),
+            Self::MySql(link) => drop(in_time(async { Ok(link.close().await?) }).await),
         }
     }
 

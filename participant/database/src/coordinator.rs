@@ -15,6 +15,7 @@ use covenant_proto::v1::agent_service_client::AgentServiceClient;
 use covenant_proto::v1::history_service_client::HistoryServiceClient;
 use covenant_proto::v1::inventory_service_client::InventoryServiceClient;
 use covenant_proto::v1::participant_service_client::ParticipantServiceClient;
+use covenant_proto::v1::stamp_service_client::StampServiceClient;
 use covenant_proto::v1::{self, BranchVerdict};
 use covenant_rules::{Floor, Lineage, Name, UnixMillis, Xid};
 use hyper_util::rt::TokioIo;
@@ -202,6 +203,16 @@ impl Coordinator {
             }
         };
         self.call(tolerant).await
+    }
+
+    /// Opens the stream of questions about snapshots. An older coordinator has none.
+    pub(crate) async fn serve_stamps(
+        &self,
+        answers: mpsc::Receiver<v1::ServeStampsRequest>,
+    ) -> Result<Option<Streaming<v1::ServeStampsResponse>>, Error> {
+        let mut service = StampServiceClient::new(self.channel.clone());
+        let call = service.serve_stamps(self.request(ReceiverStream::new(answers)));
+        self.call_if_known(call).await
     }
 
     /// The database that holds the agent's name. An older coordinator names none.

@@ -100,7 +100,7 @@ impl From<covenant_postgres::Error> for Error {
 }
 
 /// FATAL and PANIC end the connection.
-fn is_only_an_error(error: &tokio_postgres::Error) -> bool {
+pub(crate) fn is_only_an_error(error: &tokio_postgres::Error) -> bool {
     let severity = error.as_db_error().and_then(|error| error.parsed_severity());
     severity == Some(tokio_postgres::error::Severity::Error)
 }

@@ -16,6 +16,7 @@
 //! | `waits`, `own` | report the database's lock waits, and cancel a deadlock's victim |
 //! | `coordinator` | calls the coordinator, over the network or inside its process |
 //! | `tables` | reads and writes the agent's tables, in SQL that all servers understand |
+//! | `snapshot` | reads several databases at one moment, in the process of a reader |
 //! | `connection`, `postgres`, `mysql` | hold what differs between the servers, including the checks |
 //!
 //! *Architecture invariant:* a session never reconnects. If it loses the coordinator or any connection to the database,
@@ -40,6 +41,7 @@ mod problem;
 mod reads;
 mod report;
 mod session;
+pub mod snapshot;
 mod supervisor;
 mod tables;
 mod waits;

@@ -126,6 +126,10 @@ impl Server {
         Ok(connection)
     }
 
+    pub(crate) async fn connect_to_read(&self) -> Result<Connection, Error> {
+        Ok(self.wrap(self.connector.connect_to_read().await?))
+    }
+
     fn wrap(&self, client: covenant_postgres::Connection) -> Connection {
         let counter = self.connector.cancelled_waits();
         Connection {

@@ -57,6 +57,14 @@ fn marks([low_counter, low_seq, counter, seq]: [u64; 4]) -> Marks {
     }
 }
 
+/// The words that make an insertion of marks update the row if it exists.
+fn or_else(connection: &Connection) -> &'static str {
+    match connection {
+        Connection::Postgres(_) => "ON CONFLICT (tag, log) DO UPDATE SET",
+        Connection::MySql(_) => "ON DUPLICATE KEY UPDATE",
+    }
+}
+
 /// Reads the server's name and the database's identity.
 pub(crate) async fn describe(connection: &mut Connection) -> Result<(String, Lineage), Error> {
     if let [row] = &connection.describe().await?[..]
@@ -203,16 +211,23 @@ impl Tables {
         now: UnixMillis,
     ) -> Result<(), Error> {
         let (prefix, key, clock, log) = (connection.prefix(), self.key(), self.clock_tag(), self.log.0);
-        let or_else = match connection {
-            Connection::Postgres(_) => "ON CONFLICT (tag, log) DO UPDATE SET",
-            Connection::MySql(_) => "ON DUPLICATE KEY UPDATE",
-        };
+        let or_else = or_else(connection);
         let write = format!(
             "UPDATE {prefix}mark SET low_counter = {counter}, low_seq = {seq} \
              WHERE {key} AND (low_counter, low_seq) < ({counter}, {seq}); \
              UPDATE {prefix}mark SET log_position = {position} WHERE {key} AND log_position < {position}; \
              INSERT INTO {prefix}mark (tag, log, incarnation, bits, log_position) \
              VALUES ('{clock}', '{log:032x}', 0, 0, {now}) {or_else} log_position = {now}"
+        );
+        connection.execute(&write).await
+    }
+
+    /// Writes the stamp of a snapshot into a third row, for the same reasons as [`Tables::clock_tag`].
+    pub(crate) async fn stamp(self, connection: &mut Connection, stamp: i64) -> Result<(), Error> {
+        let (prefix, [tag, log], or_else) = (connection.prefix(), self.key_values(), or_else(connection));
+        let write = format!(
+            "INSERT INTO {prefix}mark (tag, log, incarnation, bits) VALUES ('s{tag:.11}', '{log}', 0, {stamp}) \
+             {or_else} bits = {stamp}"
         );
         connection.execute(&write).await
     }

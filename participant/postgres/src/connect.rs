@@ -20,6 +20,10 @@ const PROBE_AFTER_S: u64 = SILENCE_MS / 2_000;
 /// The pause between two attempts to reach the server.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// Queries that answer `off` if a host can be used.
+const IS_READ_ONLY: &str = "SHOW transaction_read_only";
+const IS_STANDBY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN 'on' ELSE 'off' END";
+
 /// Set after connecting, because PgBouncer refuses start-up `options`. Without the `tcp_` settings the server would
 /// keep a lost host's session, and its lock, for two hours.
 const SESSION_SETTINGS: [(&str, u64); 8] = [
@@ -68,6 +72,14 @@ impl Connector {
     /// As [`Connector::connect`].
     pub async fn connect_as_is(&self) -> Result<Connection, Error> {
         self.0.connect().await
+    }
+
+    /// Like [`Connector::connect_as_is`], but accepts a login whose transactions are read-only. It skips standbys too.
+    ///
+    /// # Errors
+    /// As [`Connector::connect`].
+    pub async fn connect_to_read(&self) -> Result<Connection, Error> {
+        self.0.connect_unless(IS_STANDBY).await
     }
 
     /// Counts the commits on its connections whose wait for a synchronous standby was cancelled. Such a commit succeeds
@@ -137,13 +149,17 @@ impl Hosts {
 
     /// Connects to a host that accepts writes. If all fail, it prefers to return a permanent error.
     pub(crate) async fn connect(&self) -> Result<Connection, Error> {
+        self.connect_unless(IS_READ_ONLY).await
+    }
+
+    async fn connect_unless(&self, query: &str) -> Result<Connection, Error> {
         let mut failure = Error::Silent;
         let first = match self.all[0].get_load_balance_hosts() {
             LoadBalanceHosts::Random => getrandom::u32().unwrap_or(0) as usize % self.all.len(),
             _ => self.last_good.load(Ordering::Relaxed),
         };
         for index in (first..self.all.len()).chain(0..first) {
-            match bounded(log_in(&self.all[index], &self.tls)).await {
+            match bounded(log_in(&self.all[index], &self.tls, query)).await {
                 Ok(connection) => {
                     self.last_good.store(index, Ordering::Relaxed);
                     return Ok(connection);
@@ -179,7 +195,7 @@ impl Hosts {
         let host = &self.all[self.last_good.load(Ordering::Relaxed)];
         loop {
             sleep(Duration::from_millis(CONNECT_TIMEOUT_MS)).await;
-            if let Err(Error::Silent) = bounded(log_in(host, &self.tls)).await {
+            if let Err(Error::Silent) = bounded(log_in(host, &self.tls, IS_READ_ONLY)).await {
                 return Error::Silent;
             }
         }
@@ -207,9 +223,9 @@ fn one_host(all: &Config, index: usize) -> Config {
     one
 }
 
-async fn log_in(config: &Config, tls: &Tls) -> Result<Connection, Error> {
+async fn log_in(config: &Config, tls: &Tls, query: &str) -> Result<Connection, Error> {
     let connection = Box::pin(tls.log_in(config.clone())).await?;
-    check_writable(&connection).await?;
+    check_off(&connection, query).await?;
     Ok(connection)
 }
 
@@ -233,7 +249,11 @@ pub(crate) async fn configure(connection: &Connection, keeps_isolation: bool) ->
 }
 
 pub(crate) async fn check_writable(connection: &Connection) -> Result<(), Error> {
-    match &*value(connection, "SHOW transaction_read_only").await? {
+    check_off(connection, IS_READ_ONLY).await
+}
+
+async fn check_off(connection: &Connection, query: &str) -> Result<(), Error> {
+    match &*value(connection, query).await? {
         "off" => Ok(()),
         _ => Err(Error::ReadOnly),
     }

@@ -50,7 +50,7 @@ const CRATES: &str = "
     client: net proto rules
     sql: agent client proto rules
     kit: net client codec journal ledger postgres-server proto rules shop
-    loadtest: net pki client codec fault journal kit monitor mysql-server postgres-server proto sql
+    loadtest: net pki client codec database fault journal kit monitor mysql-server postgres-server proto sql
     operator: agent client codec kit proto saga
     page: client kit net notify operator reconcile
     reconcile: operator notify client codec kit proto rules
@@ -113,6 +113,7 @@ const WIRE_FILES: &[(&str, &[&str])] = &[
             "driver/feed.rs",
             "sagas/",
             "databases/agents.rs",
+            "databases/holds.rs",
             "databases/lookups.rs",
             "databases/resources.rs",
             "databases/wait_graph.rs",

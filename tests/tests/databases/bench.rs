@@ -74,3 +74,14 @@ async fn a_short_bench_of_deadlocks_gives_no_key_up_with_detection() -> Result<(
     ensure!(report.number("sides.0.most_runs")? > 0.0, "{report}");
     report.has("sides.0.given_up=0")
 }
+
+#[tokio::test]
+async fn a_short_bench_of_snapshots_takes_one_in_each_turn() -> Result<()> {
+    let family = Family::new()?;
+    let bench =
+        covenant("bench --databases --snapshots --concurrency 2 --duration 1s --warm-up 100ms --accounts 5");
+    let report = family.adopt(bench).json(0).await?;
+    family.left_nothing()?;
+    ensure!(report.number("sides.1.to_none")? > 0.0, "{report}");
+    report.has("sides.0.holds=0 sides.1.holds=10 sides.5.reader=frozen sides.5.holds=1 sides.5.accounts=50")
+}

@@ -40,7 +40,9 @@ async fn kept() -> Result<()> {
         &follow(tour, &printed("export ")).await?,
         &[
             "placed order",
-            "(7 rows)",
+            "(8 rows)",
+            "orders,8",
+            "stock,92",
             "COMMITTED",
             "OrderPlaced",
             "AlreadyDone",
@@ -89,6 +91,6 @@ async fn without_mysql() -> Result<()> {
     ran.prints(&["apt-get install postgresql"])?;
     let ran = demo().env("MYSQL_BINDIR", empty.path()).exits(0).await?;
     ran.prints(&["a second PostgreSQL database", "Verdict: every check held"])?;
-    ran.prints(&["the first child", "told DEADLOCK"])?;
+    ran.prints(&["the first child", "told DEADLOCK", "in a snapshot"])?;
     family.left_nothing()
 }

@@ -20,3 +20,4 @@ mod python;
 mod restores;
 mod rust;
 mod servers;
+mod snapshots;

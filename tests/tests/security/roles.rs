@@ -44,7 +44,7 @@ fn expected(path: &str) -> &'static [Role] {
         "ListCommits" | "ReportInventory" | "ListUnfinished" | "TakeLookup" | "AnswerLookup" => {
             &[Role::Participant]
         }
-        "GetHolder" | "ReportOtherLogs" => &[Role::Participant],
+        "GetHolder" | "ReportOtherLogs" | "ServeStamps" => &[Role::Participant],
         "GetLog" | "JudgeBranch" | "GetCommittedOperation" | "Attend" | "ReportWaits" => &[Role::Participant],
         "ListDatabases" | "ListDatabaseBranches" | "ListWaits" => &[Viewer, Operator],
         "Join" | "ServeActions" | "CompleteAction" | "AnswerHistory" => &[Role::Participant],

@@ -8,6 +8,7 @@ mod args;
 mod commands;
 mod consumer;
 mod help;
+mod holds;
 mod http_services;
 mod init;
 mod logging;

@@ -74,7 +74,7 @@ pub fn joined(list: &Value, separator: &str, format: fn(&Value) -> String) -> St
 /// Columns with their rows.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
-    header: Vec<&'static str>,
+    header: Vec<String>,
     /// The indexes of right-aligned columns.
     right: Vec<usize>,
     /// The minimum widths of the first columns.
@@ -94,7 +94,7 @@ impl Table {
         let row = |item: Value| columns().map(|column| text(column, &item)).collect();
         let right = columns().enumerate().filter(|(_, column)| column.is_right);
         Self {
-            header: columns().map(|column| column.title).collect(),
+            header: columns().map(|column| column.title.to_owned()).collect(),
             right: right.map(|(index, _)| index).collect(),
             widths: Vec::new(),
             rows: items.into_iter().map(|item| row(json!(item))).collect(),
@@ -102,9 +102,12 @@ impl Table {
     }
 
     /// An empty table, to be filled with [`Table::row`].
-    pub fn new(header: &[&'static str]) -> Self {
+    pub fn new(header: &[&str]) -> Self {
         Self {
-            header: header.to_vec(),
+            header: header
+                .iter()
+                .map(|title| title.replace(char::is_control, " "))
+                .collect(),
             ..Self::default()
         }
     }
@@ -134,7 +137,7 @@ impl Table {
 
     /// The text, without trailing blanks.
     pub fn render(&self, with_header: bool) -> String {
-        let header = with_header.then(|| Vec::from_iter(self.header.iter().map(ToString::to_string)));
+        let header = with_header.then(|| self.header.clone());
         let rows = self
             .rows
             .iter()
@@ -164,6 +167,18 @@ impl Table {
     }
 }
 
+/// A field of CSV that a spreadsheet takes as text.
+pub fn csv_cell(text: &str) -> String {
+    // A spreadsheet would run such a text as a formula. Its own apostrophe gets one too, so that one can be removed.
+    let is_formula =
+        text.trim_start().starts_with(['=', '+', '-', '@']) || text.starts_with(['\'', '\t', '\r']);
+    let text = format!("{}{text}", if is_formula { "'" } else { "" });
+    match text.contains([',', ';', '"', '\t', '\r', '\n']) {
+        true => format!("\"{}\"", text.replace('"', "\"\"")),
+        false => text,
+    }
+}
+
 /// An empty cell is shown as a dash.
 fn shown(cell: &str) -> String {
     if cell.is_empty() {
@@ -177,6 +192,19 @@ fn shown(cell: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_stays_one_cell_of_text() {
+        for (key, written) in [
+            ("order 1", "order 1"),
+            ("a,\"b\"\n", "\"a,\"\"b\"\"\n\""),
+            ("=1+1", "'=1+1"),
+            (" @x", "' @x"),
+            ("'a", "''a"),
+        ] {
+            assert_eq!(csv_cell(key), written);
+        }
+    }
 
     #[test]
     fn one_long_cell_does_not_widen_the_other_rows() {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use covenant_client::from_timestamp;
 use covenant_client::v1::{DatabaseBranch, DatabaseBranchState as State, Loss};
 use covenant_kit::parse::time_text;
-use covenant_kit::table::{Column, column};
+use covenant_kit::table::{Column, column, csv_cell};
 use covenant_operator::databases::evidence::Evidence;
 use prost_types::Timestamp;
 use serde::Serialize;
@@ -97,35 +97,8 @@ pub(crate) fn csv(all: &[Affected]) -> String {
             until,
             &one.detail,
         ];
-        cells.map(cell).join(",") + "\r\n"
+        cells.map(csv_cell).join(",") + "\r\n"
     };
     let header = Vec::from_iter(AFFECTED.iter().map(|column| column.key)).join(",");
     header + "\r\n" + &String::from_iter(all.iter().map(line))
-}
-
-fn cell(text: &str) -> String {
-    // A spreadsheet would run such a key as a formula. A key's own apostrophe gets one too, so that one can be removed.
-    let is_formula =
-        text.trim_start().starts_with(['=', '+', '-', '@']) || text.starts_with(['\'', '\t', '\r']);
-    let text = format!("{}{text}", if is_formula { "'" } else { "" });
-    match text.contains([',', ';', '"', '\t', '\r', '\n']) {
-        true => format!("\"{}\"", text.replace('"', "\"\"")),
-        false => text,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_key_stays_one_cell_of_text() {
-        for (key, written) in [
-            ("order 1", "order 1"),
-            ("a,\"b\"\n", "\"a,\"\"b\"\"\n\""),
-            ("=1+1", "'=1+1"),
-            (" @x", "' @x"),
-            ("'a", "''a"),
-        ] {
-            assert_eq!(super::cell(key), written);
-        }
-    }
 }

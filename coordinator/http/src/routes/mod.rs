@@ -3,6 +3,7 @@
 mod accounts;
 mod databases;
 mod events;
+mod holds;
 mod sagas;
 mod status;
 mod transactions;
@@ -28,6 +29,7 @@ pub(crate) fn of_coordinator() -> Vec<Route> {
         sagas::routes(),
         events::routes(),
         databases::routes(),
+        holds::routes(),
         status::routes(),
     ];
     all.into_iter().flatten().collect()

@@ -15,15 +15,17 @@ use crate::sagas::actions::Asker;
 use crate::transactions::callers::Caller;
 
 impl Driver {
-    pub(super) fn call_step(
-        &mut self,
-        Call {
+    pub(in crate::driver) fn call_step(&mut self, call: Call) {
+        // N2: a backup's databases must not have the effect of an action that its log does not know.
+        if matches!(call.work, Work::Action(..)) && self.machine.hold().is_some() {
+            return self.databases.holds.actions.push(call);
+        }
+        let Call {
             key,
             timeout_ms,
             trace,
             work,
-        }: Call,
-    ) {
+        } = call;
         match work {
             // Not sent during a stop. The next start resumes the step.
             Work::Action(..) if self.lifecycle.stop_at.is_some() => {}

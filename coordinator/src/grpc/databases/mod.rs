@@ -10,3 +10,4 @@ pub(super) mod local_agents;
 pub(super) mod lock_service;
 pub(super) mod loss_service;
 mod resource_service;
+pub(super) mod snapshot_service;

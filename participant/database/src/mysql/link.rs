@@ -17,7 +17,7 @@ impl Link {
     }
 
     /// Waits for the goodbye, which a program that is about to exit must do.
-    pub(super) async fn close(mut self) -> mysql_async::Result<()> {
+    pub(crate) async fn close(mut self) -> mysql_async::Result<()> {
         self.0.take().expect("it is not dropped").disconnect().await
     }
 }

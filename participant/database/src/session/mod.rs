@@ -8,6 +8,7 @@ mod health;
 mod pool;
 mod progress;
 mod requests;
+mod stamps;
 mod sweeps;
 mod work;
 
@@ -153,6 +154,7 @@ impl<'a> Session<'a> {
     ) -> Result<Infallible, Error> {
         self.frame(first)?;
         self.start(self.work.tend().map(Done::Ended));
+        self.start(self.work.serve_stamps(self.former.clone()).map(Done::Ended));
         let mut sweeps = tokio::time::interval(SWEEP_PERIOD);
         sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut retry, mut is_retry_due) = (std::pin::pin!(tokio::time::sleep(Duration::ZERO)), false);

@@ -108,7 +108,7 @@ impl<'a> Work<'a> {
         connection.test_write(&name).await
     }
 
-    async fn write<T>(&self, work: impl AsyncFnOnce(&mut Connection) -> T) -> T {
+    pub(super) async fn write<T>(&self, work: impl AsyncFnOnce(&mut Connection) -> T) -> T {
         let _turn = self.writers.acquire().await;
         self.pool.with(work).await
     }

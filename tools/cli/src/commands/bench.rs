@@ -78,6 +78,10 @@ pub(crate) struct Args {
     /// With --databases: put the second database in MariaDB, or in the MySQL that MYSQL_BINDIR names.
     #[arg(long, requires = "databases")]
     mariadb: bool,
+    /// With --databases: compare Covenant with and without one snapshot of both databases a second, at 16 at a time.
+    /// It does so again with ten times the accounts.
+    #[arg(long, requires = "databases")]
+    snapshots: bool,
     /// Compare transfers over HTTP/1.1 and JSON with unary gRPC calls, in eight rounds of --duration.
     #[arg(long, conflicts_with_all = ["endpoint", "rate", "compare", "events", "sagas", "tls", "etcd", "databases"])]
     http: bool,
@@ -178,6 +182,7 @@ async fn in_turns(args: Args) -> Result<Exit, Failure> {
 
 async fn databases(args: Args) -> Result<Exit, Failure> {
     let (report, tables) = match args.mariadb {
+        mariadb if args.snapshots => covenant_loadtest::measure_snapshots(&args.options, mariadb).await?,
         true => covenant_loadtest::measure_with_mariadb(&args.options).await?,
         false => covenant_loadtest::measure_databases(&args.options).await?,
     };

@@ -65,7 +65,7 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run a coordinator, which decides each transaction and finishes what a crash leaves behind.
     Serve(serve::Args),
-    /// Check a PostgreSQL, MySQL or MariaDB database, or run its agent apart from the coordinator.
+    /// Check a PostgreSQL, MySQL or MariaDB database, run its agent, or query several at one moment.
     #[command(subcommand, arg_required_else_help = true)]
     Database(database::Verb),
     /// Run a ledger, the demo participant.

@@ -7,6 +7,7 @@ mod counts;
 mod deadlocks;
 mod figures;
 mod sides;
+mod snapshots;
 mod stores;
 mod tap;
 
@@ -26,6 +27,7 @@ use crate::tally::Tally;
 pub use deadlocks::measure_deadlocks;
 use figures::{Level, Turn};
 use sides::{Application, Side};
+pub use snapshots::measure_snapshots;
 use stores::Stores;
 
 /// The first gives the latency, and the second the throughput.
@@ -73,12 +75,7 @@ pub async fn measure_with_mariadb(options: &Options) -> Result<(Object, Vec<Tabl
 async fn measure(options: &Options, has_mariadb: bool) -> Result<(Object, Vec<Table>), Failure> {
     let concurrencies = (options.load.concurrency).map_or(CONCURRENCIES.to_vec(), |given| vec![given]);
     let most = concurrency_at_most(concurrencies.iter().copied().fold(0, u32::max))?;
-    let stores = Stores::start(has_mariadb, most, options.load.accounts.max(most)).await?;
-    let [first, second] = stores.urls();
-    let mut bench = Bench {
-        coordinator: Servers::with_databases([(DATABASES[0], first), (DATABASES[1], second)], &[]).await?,
-        stores,
-    };
+    let mut bench = Bench::start(has_mariadb, most, options.load.accounts.max(most)).await?;
     let mut levels = Vec::new();
     for concurrency in concurrencies {
         levels.push(bench.level(options, concurrency).await?);
@@ -112,6 +109,14 @@ fn room(callers: u32) -> [String; 2] {
 }
 
 impl Bench {
+    async fn start(has_mariadb: bool, callers: u32, accounts: u32) -> Result<Self, Failure> {
+        let stores = Stores::start(has_mariadb, callers, accounts).await?;
+        let [first, second] = stores.urls();
+        let coordinator =
+            Servers::with_databases([(DATABASES[0], first), (DATABASES[1], second)], &[]).await?;
+        Ok(Self { coordinator, stores })
+    }
+
     async fn level(&mut self, options: &Options, concurrency: u32) -> Result<Level, Failure> {
         let endpoint = &self.coordinator.all[0].url;
         let application = Application::connect(self.stores.urls(), endpoint, concurrency).await?;

@@ -28,8 +28,16 @@ pub(crate) struct AgentArgs {
 pub(crate) struct Databases(Vec<(Name, Database)>);
 
 impl Databases {
-    /// Reads the arguments or, without any, the variable.
+    /// As [`Databases::named`], for agents.
     pub(crate) fn read(arguments: &[String], options: &AgentArgs) -> Result<Self, Failure> {
+        let all = Self::named(arguments)?.0.into_iter();
+        let set =
+            |(name, one): (Name, Database)| (name, one.detecting_deadlocks(!options.no_deadlock_detection));
+        Ok(Self(all.map(set).collect()))
+    }
+
+    /// Reads the arguments or, without any, the variable.
+    pub(crate) fn named(arguments: &[String]) -> Result<Self, Failure> {
         let variable = std::env::var(VARIABLE).unwrap_or_default();
         let pairs = match arguments {
             [] => Vec::from_iter(variable.split_whitespace()),
@@ -63,9 +71,19 @@ impl Databases {
                 )));
             }
             let database = Database::new(url).map_err(|why| wrong(format!("database {name}: {why}")))?;
-            all.push((name, database.detecting_deadlocks(!options.no_deadlock_detection)));
+            all.push((name, database));
         }
         Ok(Self(all))
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Result<&Database, Failure> {
+        let found = self.0.iter().find(|(one, _)| one.as_str() == name);
+        found.map(|(_, database)| database).ok_or_else(|| {
+            let why = format!(
+                "the database {name:?} has no URL; give it as NAME=URL, with --database or in {VARIABLE}"
+            );
+            Failure::usage("DATABASE_URL", why)
+        })
     }
 
     pub(crate) fn len(&self) -> usize {

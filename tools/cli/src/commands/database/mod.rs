@@ -1,6 +1,7 @@
-//! `covenant database` runs the agents of databases in a process of their own, and checks a database.
+//! `covenant database` runs the agents of databases in a process of their own, checks a database, and queries several.
 
 mod agents;
+mod query;
 
 use covenant_client::{Link, Role};
 use covenant_database::{Database, Error, Problem, Route};
@@ -18,6 +19,7 @@ pub(crate) use agents::{AgentArgs, Databases};
 pub(crate) enum Verb {
     Run(RunArgs),
     Check(CheckArgs),
+    Query(query::Args),
 }
 
 /// Run the agents of databases, apart from the coordinator.
@@ -80,6 +82,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     match verb {
         Verb::Run(args) => run_agents(args).await,
         Verb::Check(args) => check(args).await,
+        Verb::Query(args) => query::run(args).await,
     }
 }
 

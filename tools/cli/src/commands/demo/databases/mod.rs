@@ -1,6 +1,7 @@
 //! `covenant demo --databases`: an order in one database and its stock in another, both or neither, under kills.
 
 mod application;
+mod report;
 mod stores;
 
 use std::os::unix::process::ExitStatusExt;
@@ -69,6 +70,7 @@ pub(super) async fn tell(cluster: &mut Cluster, timeline: &mut Timeline, stores:
     story.application_dies().await?;
     story.coordinator_dies().await?;
     story.database_dies().await?;
+    story.reports().await?;
     story.adds_up().await
 }
 
@@ -81,6 +83,7 @@ pub(super) fn keep(cluster: Cluster, stores: Stores) -> Part {
   export COORDINATOR_URL={endpoint}
   export ORDERS_URL={orders}
   export STOCK_URL={stock}
+  export COVENANT_DATABASES=\"{ORDERS}=$ORDERS_URL {STOCK}=$STOCK_URL\"
   covenant status
   covenant tx list
 In the root of the repository, and in a virtual environment, place an order from Python:
@@ -90,7 +93,7 @@ In the root of the repository, and in a virtual environment, place an order from
     cluster.keep_with(
         stores.leave(),
         &commands,
-        "COVENANT_ENDPOINT COORDINATOR_URL ORDERS_URL STOCK_URL",
+        "COVENANT_ENDPOINT COORDINATOR_URL ORDERS_URL STOCK_URL COVENANT_DATABASES",
     )
 }
 
@@ -224,6 +227,29 @@ impl Story<'_> {
             Ok::<_, Failure>(())
         })?;
         self.is_placed("order-7", committed.value).await
+    }
+
+    async fn reports(&mut self) -> Result {
+        self.timeline
+            .step("A report adds up both databases, and an order commits between its two queries");
+        let mut report = report::Report::open(&self.client()?, self.stores.urls()).await?;
+        let orders = (self.stores.books().await?.orders, report.orders().await?);
+        let committed = self
+            .application(|builder| builder)?
+            .place("order-8", ITEM)
+            .await?;
+        self.is_placed("order-8", committed.value).await?;
+        let plain = orders.0 + self.stores.books().await?.stock;
+        self.check(
+            &format!("two plain queries find only {plain} of the {OPENING} items"),
+            plain == OPENING - 1,
+        );
+        let whole = orders.1 + report.stock().await?;
+        self.check(
+            &format!("in a snapshot, as `covenant database query` takes it, they find {whole}"),
+            whole == OPENING,
+        );
+        Ok(())
     }
 
     async fn adds_up(&mut self) -> Result {

@@ -28,6 +28,9 @@ const ORDERS_TABLE: &str =
     "CREATE TABLE orders (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, item text NOT NULL)";
 const STOCK_TABLE: &str = "CREATE TABLE stock (item varchar(64) PRIMARY KEY, n int NOT NULL CHECK (n >= 0))";
 
+pub(super) const COUNT_ORDERS: &str = "SELECT count(*) FROM orders";
+pub(super) const SUM_STOCK: &str = "SELECT sum(n) FROM stock";
+
 /// The stock is in MariaDB or MySQL, or else in a second database of PostgreSQL.
 pub(in crate::commands::demo) struct Stores {
     postgres: postgres::Server,
@@ -117,8 +120,8 @@ impl Stores {
             query(&stock, in_stock).await?.len(),
         ];
         Ok(Books {
-            orders: number(&orders, "SELECT count(*) FROM orders").await?,
-            stock: number(&stock, "SELECT sum(n) FROM stock").await?,
+            orders: number(&orders, COUNT_ORDERS).await?,
+            stock: number(&stock, SUM_STOCK).await?,
             prepared,
         })
     }

@@ -1,0 +1,36 @@
+//! The calls of SnapshotService: the hold during which a reader opens its snapshots of several databases.
+
+use std::time::Duration;
+
+use covenant_proto::v1::snapshot_service_client::SnapshotServiceClient;
+use covenant_proto::v1::{HoldCommitsRequest, HoldCommitsResponse, ReleaseCommitsRequest};
+
+use super::Operators;
+use crate::Error;
+use crate::link::bounded;
+
+impl Operators {
+    /// Stops commit decisions, and returns when the databases have every commit that was decided. A hold whose answer
+    /// is lost ends by itself.
+    pub async fn hold_commits(
+        &self,
+        request: &HoldCommitsRequest,
+        timeout: Duration,
+    ) -> Result<HoldCommitsResponse, Error> {
+        let call = |channel, until| {
+            let request = bounded(request.clone(), until);
+            async move { SnapshotServiceClient::new(channel).hold_commits(request).await }
+        };
+        Ok(self.link.ask(timeout, call).await?.into_inner())
+    }
+
+    /// Ends a hold. After any error, the snapshots that were opened during it may be torn and must be discarded.
+    pub async fn release_commits(&self, hold_id: &str, timeout: Duration) -> Result<(), Error> {
+        let call = |channel, until| {
+            let hold_id = hold_id.to_owned();
+            let request = bounded(ReleaseCommitsRequest { hold_id }, until);
+            async move { SnapshotServiceClient::new(channel).release_commits(request).await }
+        };
+        self.link.ask(timeout, call).await.map(drop)
+    }
+}

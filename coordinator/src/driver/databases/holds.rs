@@ -1,0 +1,180 @@
+//! Connects the loop to the hold of a snapshot, and refuses a snapshot that could be torn (section 18).
+
+use covenant_agent::xa::XaId;
+use covenant_rules::coordinator::NoHold;
+use covenant_rules::{Millis, Name};
+use tokio::sync::oneshot;
+use tonic::{Code, Status};
+
+use crate::databases::{Stamper, State, word};
+use crate::driver::Driver;
+use crate::refusal;
+
+pub(crate) fn hold_broken(why: &str) -> Status {
+    let why = format!("the hold on commits did not last, so there is no snapshot: {why}");
+    refusal::new(Code::FailedPrecondition, "HOLD_BROKEN", why)
+}
+
+pub(crate) fn not_whole(why: &str) -> Status {
+    let why = format!("a snapshot could show a part of a transaction: {why}");
+    refusal::new(Code::FailedPrecondition, "SNAPSHOT_NOT_WHOLE", why)
+}
+
+fn refused(why: NoHold) -> Status {
+    match why {
+        NoHold::Suspect => not_whole("the coordinator is SUSPECT; see `covenant status`"),
+        NoHold::Heuristic(name) => not_whole(&format!(
+            "{name} has a hazard or a manual decision; see `covenant heuristic list`"
+        )),
+        NoHold::Paused(name) => not_whole(&format!(
+            "an operator has paused a commit in {name}; see `covenant in-doubt`"
+        )),
+        NoHold::Away(name) => hold_broken(&format!("the agent of {name} has lost its session")),
+        NoHold::Expired => hold_broken("its time ran out; try again, or allow a longer hold"),
+        _ => {
+            hold_broken("the coordinator has restarted, a standby has taken over, or another hold has begun")
+        }
+    }
+}
+
+impl Driver {
+    /// The streams of these databases' agents, if nothing is known that would tear a snapshot of them.
+    pub(crate) fn stampers(&self, names: &[Name]) -> Result<Vec<(Name, Stamper)>, Status> {
+        let stamper = |name: &Name| {
+            self.check_whole(name)?;
+            let open = self
+                .databases
+                .holds
+                .stampers
+                .get(name)
+                .filter(|one| !one.is_closed());
+            let why = match (open, self.databases.agents.report(name)) {
+                _ if !self.is_connected(name) => self
+                    .database_problem(name)
+                    .unwrap_or("its agent is not connected"),
+                (Some(open), Some(_)) => return Ok((name.clone(), open.clone())),
+                _ => "it is no database, or its agent is starting or is older than 0.1.4",
+            };
+            let why = format!("{name} cannot be part of a snapshot now: {why}");
+            Err(refusal::with_values(
+                Code::Unavailable,
+                "DATABASE_UNAVAILABLE",
+                why,
+                &[("database", name)],
+            ))
+        };
+        names.iter().map(stamper).collect()
+    }
+
+    fn check_whole(&self, name: &Name) -> Result<(), Status> {
+        if self.machine.is_resource(name) {
+            let why = format!(
+                "{name} is an XA resource, and only a database with an agent can be part of a snapshot"
+            );
+            return Err(refusal::invalid("databases", why));
+        }
+        if self.identity(name).is_none() {
+            return Err(self.databases.agents.unknown(name));
+        }
+        if self.feed.losses.casts_doubt_on(name) {
+            return Err(not_whole(&format!(
+                "{name} may lack commits; settle what `covenant reconcile` lists"
+            )));
+        }
+        let reported = self.databases.agents.report(name).into_iter();
+        let mut states = reported
+            .flat_map(|report| &report.branches)
+            .map(|one| one.state());
+        match states.find(|state| matches!(state, State::Unexplained | State::Mismatch | State::Lost)) {
+            Some(state) => Err(not_whole(&format!(
+                "{name} has a branch that is {}; see `covenant branch list`",
+                word(state)
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a hold could begin now. `false` says that it must wait for its turn.
+    pub(crate) fn may_hold(&self, names: &[Name]) -> Result<bool, Status> {
+        self.check_takes_work()?;
+        match self.machine.may_hold(self.clock.now(), names) {
+            Err(NoHold::Busy) => Ok(false),
+            // The agents' reports say more about a database that is away.
+            Ok(()) | Err(NoHold::Away(_)) => self.stampers(names).map(|_| true),
+            Err(why) => Err(refused(why)),
+        }
+    }
+
+    /// Begins a hold. The result completes when the databases have every decided commit.
+    pub(crate) fn begin_hold(
+        &mut self,
+        id: u64,
+        names: &[Name],
+        limit_ms: Millis,
+    ) -> Result<oneshot::Receiver<()>, Status> {
+        self.clock.step_time = self.clock.now();
+        let begun = self.machine.begin_hold(self.clock.step_time, id, names, limit_ms);
+        begun.map_err(refused)?;
+        let (waiter, drained) = oneshot::channel();
+        let holds = &mut self.databases.holds;
+        (holds.latest, holds.waiter) = ((id, names.to_vec()), Some(waiter));
+        Ok(drained)
+    }
+
+    /// N5: judges the branches that an agent has found prepared during the hold.
+    pub(crate) fn check_prepared(&mut self, name: &Name, prepared: &[String]) -> Result<(), Status> {
+        for text in prepared {
+            let id = XaId::parse(text)
+                .ok_or_else(|| not_whole(&format!("the agent of {name} sent an invalid XA id")))?;
+            let found = self.transaction_of(&id.branch);
+            if !found.is_ok_and(|found| {
+                covenant_losses::is_uncommitted(&self.machine, name, &id.branch, &found.view)
+            }) {
+                return Err(not_whole(&format!(
+                    "transaction {} is prepared in {name}, and may have committed elsewhere; see `covenant branch list`",
+                    id.branch.transaction_id
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends a hold, and returns its databases if it has lasted.
+    pub(crate) fn release_hold(&mut self, id: u64) -> Result<Vec<Name>, Status> {
+        self.clock.step_time = self.clock.now();
+        let (result, effects) = self.machine.release_hold(self.clock.step_time, id);
+        self.observe_step(false, &effects);
+        self.perform(effects);
+        result.map_err(refused)?;
+        let (latest, names) = self.databases.holds.latest.clone();
+        (latest == id)
+            .then_some(names)
+            .ok_or_else(|| refused(NoHold::Unknown))
+    }
+
+    /// Wakes what waits for the hold. It runs once in each round of the loop.
+    pub(in crate::driver) fn tend_hold(&mut self) {
+        let holds = &mut self.databases.holds;
+        if self.machine.hold().is_none() {
+            holds.waiter = None;
+            for call in std::mem::take(&mut holds.actions) {
+                self.call_step(call);
+            }
+            return;
+        }
+        // A24: the acknowledgement of a commit that is visible already may take 50 ms more.
+        let is_visible = |(xid, name)| {
+            self.transactions
+                .visible
+                .get(&xid)
+                .is_some_and(|all| all.contains(name))
+        };
+        if let Some(waiter) = holds
+            .waiter
+            .take_if(|_| self.machine.hold_awaits().all(is_visible))
+        {
+            // The reader may have hung up.
+            let _ = waiter.send(());
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Answers the coordinator's questions about a snapshot (N4, N7).
+//!
+//! It uses the session's connections, so a stamp is written only into the database that has acknowledged the commits.
+
+use std::time::Duration;
+
+use covenant_agent::xa::MAX_DURATION_MS;
+use covenant_proto::v1::{ServeStampsRequest, ServeStampsResponse};
+use covenant_rules::{Lineage, UnixMillis};
+use tokio::sync::mpsc;
+
+use super::work::Work;
+use crate::Error;
+use crate::connection::Connection;
+use crate::prepared::Prepared;
+
+/// The pause before a stream is opened again.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// How long another coordinator counts as working after its last trace. This also covers a difference of the clocks.
+const RECENT_MS: UnixMillis = 60_000;
+
+impl Work<'_> {
+    /// Answers until the session must end.
+    pub(super) async fn serve_stamps(&self, former: Vec<Lineage>) -> Error {
+        let own = Vec::from_iter(
+            former
+                .iter()
+                .chain([&self.tables.log])
+                .map(|log| format!("{:032x}", log.0)),
+        );
+        loop {
+            match self.answer_stream(&own).await {
+                // The session notices a coordinator that is away.
+                Ok(()) | Err(Error::Coordinator(_) | Error::Refused(_)) => tokio::time::sleep(PAUSE).await,
+                Err(error) => return error,
+            }
+        }
+    }
+
+    async fn answer_stream(&self, own: &[String]) -> Result<(), Error> {
+        let (answers, unsent) = mpsc::channel(1);
+        let first = ServeStampsRequest {
+            database: self.coordinator.name.to_string(),
+            ..ServeStampsRequest::default()
+        };
+        answers.try_send(first).expect("a new channel has room");
+        let Some(mut questions) = self.coordinator.serve_stamps(unsent).await? else {
+            return std::future::pending().await;
+        };
+        while let Ok(Some(ServeStampsResponse { stamp, now })) = questions.message().await {
+            let now = now
+                .as_ref()
+                .and_then(covenant_client::from_timestamp)
+                .unwrap_or_default();
+            let mut answer = ServeStampsRequest::default();
+            let work = async |connection: &mut Connection| {
+                match stamp {
+                    0 => answer.shared = is_shared(connection, own, now).await?,
+                    _ => answer.prepared = self.stamp(connection, stamp).await?,
+                }
+                Ok(())
+            };
+            match self.write(work).await {
+                Err(Error::Statement(why)) => answer.problem = why,
+                result => result?,
+            }
+            // If the stream has ended, so does this loop.
+            drop(answers.send(answer).await);
+        }
+        Ok(())
+    }
+
+    /// Writes the stamp, and returns the XA ids of the prepared branches.
+    async fn stamp(&self, connection: &mut Connection, stamp: i64) -> Result<Vec<String>, Error> {
+        // The list comes first, so that a branch which it lacks has ended before the stamp, also on a replica.
+        let all = connection.all_prepared().await?.into_iter();
+        let mut ids = Vec::from_iter(all.filter_map(|one| match one {
+            Prepared::Branch(id) if id.tag == self.tables.tag => Some(id),
+            Prepared::Branch(_) | Prepared::Other(_) => None,
+        }));
+        // MySQL lists the branches of the server's other schemas too, whose agents may have the same name.
+        if matches!(connection, Connection::MySql(_)) && ids.iter().any(|id| id.branch.log != self.tables.log)
+        {
+            let logs = connection.rows("SELECT log FROM covenant_mark").await?.concat();
+            ids.retain(|id| logs.contains(&format!("{:032x}", id.branch.log.0)));
+        }
+        self.progress.check_not_restored(connection).await?;
+        self.tables.stamp(connection, stamp).await?;
+        Ok(ids.iter().map(ToString::to_string).collect())
+    }
+}
+
+/// Whether a log other than these has a recent proof, or has recently stored its marks, as it does to delete proofs.
+async fn is_shared(connection: &mut Connection, own: &[String], now: UnixMillis) -> Result<bool, Error> {
+    let (prefix, own) = (connection.prefix(), own.join("', '"));
+    let others = format!("SELECT 1 FROM {prefix}mark m WHERE m.log NOT IN ('{own}')");
+    if connection.rows(&others).await?.is_empty() {
+        return Ok(false);
+    }
+    let recent = format!(
+        "BETWEEN {} AND {}",
+        now.saturating_sub(RECENT_MS),
+        now + RECENT_MS + MAX_DURATION_MS
+    );
+    let working = format!(
+        "{others} AND (m.tag LIKE 't%' AND m.log_position {recent} OR EXISTS (SELECT 1 FROM {prefix}proof \
+         WHERE deadline {recent} AND POSITION(m.log IN xa_id) > 0)) LIMIT 1"
+    );
+    Ok(!connection.rows(&working).await?.is_empty())
+}

@@ -1,0 +1,120 @@
+//! Keeps one connection that only reads, and begins its snapshot.
+
+use super::Error;
+use super::query::{self, Rows};
+use crate::Database;
+use crate::connection::Connection;
+
+/// Takes back the agent's settings, so that a query means what it means in the application. A read-only session also
+/// refuses the statements that would commit by themselves.
+const MYSQL_SESSION: &str = "SET SESSION sql_mode = DEFAULT, SESSION lock_wait_timeout = DEFAULT; \
+    SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY";
+
+/// The tables whose files were replaced after the snapshot began. PostgreSQL shows them to it as empty.
+pub(super) const REPLACED: &str = "SELECT oid::regclass FROM pg_class WHERE relkind IN ('r', 'm') AND relpersistence <> 't' \
+    AND relfilenode NOT IN (0, coalesce(pg_relation_filenode(oid), 0))";
+
+/// A connection to one database of a snapshot. Dropping it ends the snapshot.
+pub struct Reader {
+    name: String,
+    pub(super) connection: Connection,
+    has_begun: bool,
+}
+
+impl Reader {
+    /// Connects to the database whose agent has this name.
+    ///
+    /// # Errors
+    /// If the server cannot be reached or refuses the login.
+    pub async fn connect(name: &str, database: &Database) -> Result<Self, Error> {
+        let connect = async {
+            let mut connection = database.connect_to_read().await?;
+            if let Connection::MySql(_) = connection {
+                connection.execute(MYSQL_SESSION).await?;
+            }
+            Ok(connection)
+        };
+        let name = name.to_owned();
+        let connection = connect
+            .await
+            .map_err(|error| Error::Database(name.clone(), error))?;
+        Ok(Self {
+            name,
+            connection,
+            has_begun: false,
+        })
+    }
+
+    /// The name of the database's agent.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(super) fn failed(&self, error: crate::Error) -> Error {
+        Error::Database(self.name.clone(), error)
+    }
+
+    /// Begins a snapshot, and finds the stamp in it.
+    pub(super) async fn begin(&mut self, stamp: i64) -> Result<(), Error> {
+        let (connection, prefix) = (&self.connection, self.connection.prefix());
+        let begin = match connection {
+            Connection::Postgres(_) if !self.has_begun => "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY",
+            Connection::Postgres(_) => "ROLLBACK AND CHAIN",
+            Connection::MySql(_) => "START TRANSACTION WITH CONSISTENT SNAPSHOT",
+        };
+        self.has_begun = true;
+        let find = async {
+            self.connection.execute(begin).await?;
+            self.connection
+                .rows(&format!("SELECT 1 FROM {prefix}mark WHERE bits = {stamp}"))
+                .await
+        };
+        match find.await {
+            Ok(found) if found.is_empty() => Err(Error::NoStamp(self.name.clone())),
+            Err(crate::Error::Statement(why)) => Err(self.failed(crate::Error::Statement(format!(
+                "{why}; the URL must lead to the agent's database, and its login must be able to read {prefix}mark"
+            )))),
+            found => found.map(drop).map_err(|error| self.failed(error)),
+        }
+    }
+
+    /// Runs one statement that returns rows, in the snapshot. It has no time limit.
+    ///
+    /// # Errors
+    /// If the statement fails, would write, has too large a result, or reads a table that was replaced after the moment.
+    pub async fn query(&mut self, sql: &str) -> Result<Rows, Error> {
+        let rows = match &mut self.connection {
+            Connection::Postgres(connection) => query::in_postgres(&connection.client, sql).await,
+            Connection::MySql(connection) => query::in_mysql(connection, sql).await,
+        };
+        let rows = rows.map_err(|error| self.failed(error))?;
+        // A table that was created again has another oid, which the snapshot does not know.
+        let read = format!(
+            "SELECT relation::regclass FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'relation' \
+             AND (relation IN ({REPLACED}) OR relation NOT IN (SELECT oid FROM pg_class) AND pg_get_indexdef(relation) IS NULL)"
+        );
+        self.check_none_replaced(&read).await.map(|()| rows)
+    }
+
+    /// Fails if this query lists a table. MySQL and MariaDB refuse to read such a table themselves.
+    pub(super) async fn check_none_replaced(&mut self, list: &str) -> Result<(), Error> {
+        if let Connection::MySql(_) = self.connection {
+            return Ok(());
+        }
+        let tables = self
+            .connection
+            .rows(list)
+            .await
+            .map_err(|error| self.failed(error))?;
+        tables.concat().first().map_or(Ok(()), |table| {
+            let why = format!("the table {table} was truncated, rewritten or replaced after the snapshot's moment; try again");
+            Err(self.failed(crate::Error::Statement(why)))
+        })
+    }
+
+    /// Ends the snapshot and logs out, which a program that is about to exit should wait for.
+    pub async fn close(self) {
+        self.connection.close().await;
+    }
+}
