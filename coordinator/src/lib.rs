@@ -50,4 +50,5 @@ pub use lifecycle::deprecated::{serve, serve_reporting, serve_retaining};
 pub use lifecycle::incarnation::{Listeners, Ready};
 pub use lifecycle::restore::renew_lineage;
 pub use lifecycle::server::{Setup, serve_with};
+pub use lifecycle::site::{Site, renew_site};
 pub use sagas::http_steps::{HttpService, HttpServices};

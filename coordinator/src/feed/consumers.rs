@@ -67,6 +67,10 @@ impl Consumer {
 pub(crate) struct Consumers(pub(super) BTreeMap<String, Consumer>);
 
 impl Consumers {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
+        self.0.keys()
+    }
+
     pub(crate) fn get(&self, name: &str) -> Option<&Consumer> {
         self.0.get(name)
     }

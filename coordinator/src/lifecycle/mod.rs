@@ -6,4 +6,5 @@ pub(crate) mod deprecated;
 pub(crate) mod incarnation;
 pub(crate) mod restore;
 pub(crate) mod server;
+pub(crate) mod site;
 mod standby;

@@ -6,9 +6,9 @@
 
 use covenant_codec::MAX_FORMER_LINEAGES;
 use covenant_codec::outcome::encode_outcome;
-use covenant_journal::{ArchiveUpdates, Checkpoint, Opened, Records};
-use covenant_rules::Lineage;
+use covenant_journal::{ArchiveUpdates, Checkpoint, Journal, Opened, Records};
 use covenant_rules::coordinator::{Acknowledged, DurableState};
+use covenant_rules::{Lineage, Record};
 
 use crate::Error;
 use crate::storage::append::push_record;
@@ -20,45 +20,81 @@ use crate::storage::recovery::{Reader, random};
 /// # Errors
 /// The errors that starting on a corrupt log would give.
 pub async fn renew_lineage(opened: Opened) -> Result<(Lineage, Lineage), Error> {
-    let (mut reader, journal) = (Reader::new(opened.replay, &opened.journal)?, opened.journal);
-    let (mut durable, last) = (DurableState::default(), journal.durable_lsn());
-    let finished = reader.by_ref().filter_map(|record| durable.apply(record));
-    let archive = finished.map(|outcome| encode_outcome(&outcome)).collect();
-    if let Some(failed) = reader.failed {
-        return Err(failed);
+    let mut log = Restored::read(opened)?;
+    (log.durable.suspect, log.durable.cleared) = (Some((None, log.journal.durable_lsn())), None);
+    log.write().await
+}
+
+/// The state of a restored log, which may be changed before it is written again.
+pub(super) struct Restored {
+    pub(super) durable: DurableState,
+    pub(super) reader: Reader,
+    /// The outcomes that have finished since the last checkpoint.
+    archive: Vec<Vec<u8>>,
+    journal: Journal,
+}
+
+impl Restored {
+    pub(super) fn read(opened: Opened) -> Result<Self, Error> {
+        let mut log = Self {
+            durable: DurableState::default(),
+            reader: Reader::new(opened.replay, &opened.journal)?,
+            archive: Vec::new(),
+            journal: opened.journal,
+        };
+        while let Some(record) = log.reader.next() {
+            log.apply(record);
+        }
+        log.reader.failed.take().map_or(Ok(log), Err)
     }
-    let lineage = Lineage(random()?);
-    let former = durable
-        .lineage
-        .replace(lineage)
-        .ok_or(Error::NoLineage { last })?;
-    durable.former.insert(0, former);
-    durable.former.truncate(MAX_FORMER_LINEAGES);
-    // Positions and acknowledgements count per lineage; the old ones would accuse every participant of being an old copy.
-    (durable.suspect, durable.cleared) = (Some((None, last)), None);
-    for holder in durable.participants.values_mut() {
-        holder.acknowledged = Acknowledged::default();
+
+    pub(super) fn apply(&mut self, record: Record) {
+        let finished = self.durable.apply(record);
+        self.archive
+            .extend(finished.map(|outcome| encode_outcome(&outcome)));
     }
-    // A list of participants proves nothing here: its attempt may have committed after the copy was taken.
-    durable.collecting.clear();
-    let mut records = Records::new();
-    for record in durable.records() {
-        push_record(&mut records, &record, false, None);
+
+    /// Writes it under a new lineage, and closes the journal. Returns the former lineage and the new one.
+    pub(super) async fn write(self) -> Result<(Lineage, Lineage), Error> {
+        let Self {
+            mut durable,
+            mut reader,
+            archive,
+            journal,
+        } = self;
+        let last = journal.durable_lsn();
+        let lineage = Lineage(random()?);
+        let former = durable
+            .lineage
+            .replace(lineage)
+            .ok_or(Error::NoLineage { last })?;
+        durable.former.insert(0, former);
+        durable.former.truncate(MAX_FORMER_LINEAGES);
+        // Positions and acknowledgements count per lineage; the old ones would accuse every participant of being an old copy.
+        for holder in durable.participants.values_mut() {
+            holder.acknowledged = Acknowledged::default();
+        }
+        // A list of participants proves nothing here: its attempt may have committed after the copy was taken.
+        durable.collecting.clear();
+        let mut records = Records::new();
+        for record in durable.records() {
+            push_record(&mut records, &record, false, None);
+        }
+        let feed = reader.feed.checkpoint(&mut records);
+        let sagas = reader.sagas.checkpoint(&mut records);
+        let checkpoint = Checkpoint {
+            lsn: last,
+            records,
+            archive,
+            archive_drop_before: 0,
+        };
+        journal.start_checkpoint(checkpoint, ArchiveUpdates { feed, sagas })?;
+        // The sender lives as long as the journal.
+        let _ = journal
+            .checkpoints()
+            .wait_for(|status| status.running.is_none())
+            .await;
+        journal.close()?;
+        Ok((former, lineage))
     }
-    let feed = reader.feed.checkpoint(&mut records);
-    let sagas = reader.sagas.checkpoint(&mut records);
-    let checkpoint = Checkpoint {
-        lsn: last,
-        records,
-        archive,
-        archive_drop_before: 0,
-    };
-    journal.start_checkpoint(checkpoint, ArchiveUpdates { feed, sagas })?;
-    // The sender lives as long as the journal.
-    let _ = journal
-        .checkpoints()
-        .wait_for(|status| status.running.is_none())
-        .await;
-    journal.close()?;
-    Ok((former, lineage))
 }

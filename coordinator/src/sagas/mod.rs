@@ -38,7 +38,7 @@ pub(crate) type Waiter = oneshot::Sender<Result<SagaRecord, Refusal>>;
 pub(crate) struct Sagas {
     pub(crate) machine: Machine,
     /// The replayed records, until the coordinator begins to serve.
-    replay: Option<Replay>,
+    pub(crate) replay: Option<Replay>,
     pub(crate) config: config::Sagas,
     pub(crate) ended: Ended,
     /// Whether `ended` may still have sagas to expire.
@@ -189,7 +189,7 @@ impl Sagas {
 
     /// Adds the open sagas to a checkpoint's records, and returns those that ended since the last one.
     pub(crate) fn checkpoint(&mut self, records: &mut Records) -> FeedUpdate {
-        // Only a restore checkpoints before the machine runs. Its log is SUSPECT, which covers any corruption.
+        // Only a restore checkpoints before the machine runs. SUSPECT or `halt_outside` covers any corruption.
         for (record, _) in self.replay.take().into_iter().flat_map(Replay::into_open) {
             push(records, &record, false);
         }

@@ -68,6 +68,19 @@ impl Database {
         }
     }
 
+    /// Makes a client program of the server, such as `pg_dump`, connect as the last connection did, and adds its options.
+    /// The password goes into its environment. `is_mariadb` tells MariaDB's programs from MySQL's.
+    pub fn address_program(&self, command: &mut std::process::Command, is_mariadb: bool, options: &[&str]) {
+        match &self.kind {
+            Kind::Postgres(server) => {
+                // Without --dbname, pg_restore would print a script.
+                command.args(["--no-password", "--dbname=application_name=covenant"]);
+                command.args(options).envs(server.connector.libpq_variables());
+            }
+            Kind::MySql(address) => address.address_program(command, is_mariadb, options),
+        }
+    }
+
     /// Opens the first connection of a session: checks the database, and creates the agent's tables if they are missing.
     /// It creates them only if no database holds the name. Otherwise the database may be about to be restored, and must not get another identity.
     pub(crate) async fn open(&self, is_new: bool) -> Result<Connection, Error> {

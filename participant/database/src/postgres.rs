@@ -44,7 +44,7 @@ const RIGHTS_ON_WAITS: &str = "
         current_setting('track_activities')::bool";
 
 pub(crate) struct Server {
-    connector: Connector,
+    pub(crate) connector: Connector,
     check: Arc<Check>,
     hints: Arc<Mutex<Hints>>,
 }

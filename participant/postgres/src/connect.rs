@@ -82,6 +82,56 @@ impl Connector {
         self.0.connect_unless(IS_STANDBY).await
     }
 
+    /// The environment in which a program on libpq connects as the last connection did. It has the password.
+    #[must_use]
+    pub fn libpq_variables(&self) -> Vec<(String, String)> {
+        let mut config = self.0.all[self.0.last_good.load(Ordering::Relaxed)].clone();
+        let own = &self.0.tls.0;
+        crate::password::fill_in(&mut config, own.get("passfile"));
+        let host = |host: &Host| match host {
+            Host::Tcp(name) => name.clone(),
+            Host::Unix(path) => path.display().to_string(),
+        };
+        let word = |value: &dyn std::fmt::Debug| Some(format!("{value:?}").to_lowercase());
+        let all = [
+            (
+                "host",
+                Some(config.get_hosts().first().map(host).unwrap_or_default()),
+            ),
+            (
+                "hostaddr",
+                Some(
+                    config
+                        .get_hostaddrs()
+                        .first()
+                        .map(ToString::to_string)
+                        .unwrap_or_default(),
+                ),
+            ),
+            (
+                "port",
+                Some(config.get_ports().first().unwrap_or(&5432).to_string()),
+            ),
+            ("user", config.get_user().map(Into::into)),
+            (
+                "password",
+                config
+                    .get_password()
+                    .map(|bytes| String::from_utf8_lossy(bytes).into()),
+            ),
+            ("database", config.get_dbname().map(Into::into)),
+            ("options", config.get_options().map(Into::into)),
+            ("channelbinding", word(&config.get_channel_binding())),
+            ("sslnegotiation", word(&config.get_ssl_negotiation())),
+            ("targetsessionattrs", Some("any".into())),
+        ];
+        let tls =
+            ["sslmode", "sslrootcert", "sslcert", "sslkey"].map(|name| (name, own.get(name).map(Into::into)));
+        let variable =
+            |(name, value): (&str, Option<String>)| Some((format!("PG{}", name.to_uppercase()), value?));
+        all.into_iter().chain(tls).filter_map(variable).collect()
+    }
+
     /// Counts the commits on its connections whose wait for a synchronous standby was cancelled. Such a commit succeeds
     /// with only a warning, although a failover may lose it. The count rises before the statement returns.
     #[must_use]

@@ -1,8 +1,11 @@
 //! Folds the log's records into the open sagas, and notes which of them a damaged record may concern (G11).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{SagaId, SagaRecord, SagaState, has_ended};
+use covenant_proto::v1::StepWork;
+
+use crate::results::{http_services, is_http, works};
+use crate::{Saga, SagaId, SagaRecord, SagaState, has_ended};
 
 /// The open sagas of a log that is being read.
 #[derive(Clone, Debug, Default)]
@@ -39,6 +42,39 @@ impl Replay {
             ..SagaRecord::default()
         };
         self.open.entry(id.into()).or_insert((unknown, None)).1 = None;
+    }
+
+    /// N9: halts each saga that has a step anywhere but at the services that were restored with the log, because it may
+    /// have gone on there. Returns how many there are, and their HTTP services.
+    pub fn halt_outside(
+        &mut self,
+        now: u64,
+        is_restored: impl Fn(&str) -> bool,
+    ) -> (usize, BTreeSet<String>) {
+        let is_inside = |work: &StepWork| {
+            work.branches.is_empty()
+                && !is_http(work)
+                && work.action.iter().all(|one| is_restored(&one.service))
+        };
+        let (mut count, mut services) = (0, BTreeSet::new());
+        for (record, seen) in self.open.values_mut() {
+            let mut saga = Saga::of(record);
+            if *seen != Some(self.unreadable) || !works(saga.steps()).all(is_inside) {
+                services.extend(
+                    saga.start
+                        .definition
+                        .iter()
+                        .flat_map(http_services)
+                        .map(str::to_owned),
+                );
+                saga.now = now;
+                saga.lose_history();
+                record.progress = saga.record().progress;
+                record.set_state(SagaState::Stuck);
+                count += 1;
+            }
+        }
+        (count, services)
     }
 
     /// The whole records of the open sagas, each with whether it is surely the latest.

@@ -185,7 +185,7 @@ fn make_directory(path: &Path) -> Result<(), Error> {
 }
 
 /// Refuses a directory that holds foreign files, before anything is written there.
-fn require_ours(path: &Path) -> Result<(), Error> {
+pub(crate) fn require_ours(path: &Path) -> Result<(), Error> {
     let names = names(path)?;
     if names.iter().any(|name| name == FORMAT_FILE) {
         return Ok(());
@@ -206,7 +206,7 @@ pub(crate) fn role(path: &Path) -> Result<Option<String>, Error> {
     Ok(any_format(path)?.map(|format| format.role))
 }
 
-fn read_format(path: &Path, role: &str) -> Result<Option<Format>, Error> {
+pub(crate) fn read_format(path: &Path, role: &str) -> Result<Option<Format>, Error> {
     match any_format(path)? {
         Some(format) if format.role.starts_with(RETIRED) => Err(Error::Retired { path: path.into() }),
         Some(format) if format.role == RESTORING && role != RESTORING => {

@@ -55,13 +55,7 @@ impl BackupFile {
     /// # Errors
     /// [`Error::NotEmpty`], and those of [`BackupFile::check`] and `Journal::open`.
     pub fn restore(&self, into: &Path, mut progress: impl FnMut(u64)) -> Result<Restore, Error> {
-        let directory = directory::prepare(into, RESTORING).map_err(|error| match error {
-            Error::OtherRole { path, .. } | Error::NotCovenant { path, .. } | Error::Retired { path } => {
-                Error::NotEmpty { path }
-            }
-            Error::FormatDamaged { .. } => Error::NotEmpty { path: into.into() },
-            other => other,
-        })?;
+        let directory = directory::prepare(into, RESTORING).map_err(|error| not_empty(into, error))?;
         let image = SledImage::open(directory)?;
         image
             .raise_format(self.header.format)
@@ -121,6 +115,16 @@ impl BackupFile {
             sha256: sha256.iter().map(|byte| format!("{byte:02x}")).collect(),
             bytes: reader.bytes,
         })
+    }
+}
+
+fn not_empty(into: &Path, error: Error) -> Error {
+    match error {
+        Error::OtherRole { path, .. } | Error::NotCovenant { path, .. } | Error::Retired { path } => {
+            Error::NotEmpty { path }
+        }
+        Error::FormatDamaged { .. } => Error::NotEmpty { path: into.into() },
+        other => other,
     }
 }
 
@@ -200,6 +204,20 @@ pub struct Restore {
 }
 
 impl Restore {
+    /// Checks that a directory is missing, empty, or left by an unfinished restore. It changes nothing.
+    ///
+    /// # Errors
+    /// [`Error::NotEmpty`], [`Error::Io`].
+    pub fn check_place(path: &Path) -> Result<(), Error> {
+        match path.exists() {
+            true => directory::require_ours(path)
+                .and_then(|()| directory::read_format(path, RESTORING))
+                .map(drop)
+                .map_err(|error| not_empty(path, error)),
+            false => Ok(()),
+        }
+    }
+
     /// Opens the journal, to check or change it. Close it before [`Restore::finish`].
     ///
     /// # Errors

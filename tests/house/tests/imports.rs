@@ -82,7 +82,7 @@ const COORDINATOR: &str = "
     driver: clock config databases error feed operators refusal sagas storage transactions
     monitoring: clock databases driver feed operators refusal sagas
     grpc: clock config databases driver error feed monitoring operators refusal sagas transactions
-    lifecycle: config driver error grpc monitoring sagas storage";
+    lifecycle: clock config driver error grpc monitoring sagas storage";
 
 const PARTICIPANT: &str = "
     admin: error handle

@@ -91,7 +91,7 @@ async fn items(databases: &Databases) -> Result<[String; 2]> {
 }
 
 /// The ledger's side of a transaction whose other side is SQL.
-fn alice_pays(amount: i64) -> Branch {
+pub(crate) fn alice_pays(amount: i64) -> Branch {
     Branch::new(LEDGER_A, operation::post(&[("alice", -amount)], "THB"))
 }
 

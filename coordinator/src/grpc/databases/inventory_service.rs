@@ -5,13 +5,14 @@ use covenant_losses::{Inventory, Missing, attempts_to_compare, listed_operation}
 use covenant_net::Peer;
 use covenant_proto::v1::inventory_service_server::InventoryService;
 use covenant_proto::v1::*;
+use covenant_rules::coordinator::DurableState;
 use covenant_rules::{self as rules, Name};
 use tonic::{Request, Response, Status};
 
 use super::agent_service::{agent, line};
 use crate::driver::{Driver, Handle};
 use crate::grpc::Rpc;
-use crate::refusal::invalid;
+use crate::refusal::{self, invalid};
 
 /// The most outcomes that one call on the loop reads or writes, so that the loop is never held up.
 const SLICE: usize = 500;
@@ -144,6 +145,7 @@ async fn record(handle: &Handle, name: Name, request: ReportInventoryRequest) ->
         request.low_water.map(ids::from_floor).unwrap_or_default(),
     );
     let plan = move |driver: &mut Driver| {
+        check_not_original(driver, &database, identity, low_water)?;
         missing
             .iter()
             .for_each(|one| driver.abort_second_claim(&database, &one.loss));
@@ -188,4 +190,24 @@ async fn record(handle: &Handle, name: Name, request: ReportInventoryRequest) ->
         handle.call(write).await?.await;
     }
     Ok(is_old_copy)
+}
+
+/// N9: keeps the coordinator of a restored site out of the original's databases, before its agent writes anything there.
+fn check_not_original(
+    driver: &Driver,
+    name: &Name,
+    identity: rules::Lineage,
+    low_water: rules::Floor,
+) -> Result<(), Status> {
+    let cleared = driver.machine.durable_state().cleared.as_ref();
+    let is_restored_site = cleared.is_some_and(|cleared| cleared.position == DurableState::NOTHING_LOST);
+    let is_other = driver.identity(name).is_some_and(|holder| holder != identity);
+    if is_restored_site && is_other && low_water == rules::Floor::default() {
+        let why = format!(
+            "this coordinator was restored together with another database {name}; give the URL of that one. To use \
+             this one instead, run `covenant participant retire {name}`"
+        );
+        return Err(refusal::new(tonic::Code::FailedPrecondition, "OTHER_SITE", why));
+    }
+    Ok(())
 }

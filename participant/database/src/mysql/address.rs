@@ -38,6 +38,8 @@ const ANY_NAME: &str = "NotValidForName";
 
 pub(crate) struct Address {
     options: OptsBuilder,
+    /// The parameters of the URL.
+    given: BTreeMap<String, String>,
     password: Secret<String>,
     /// With `ssl-mode=PREFERRED`: a server without TLS is accepted.
     allows_clear_text: bool,
@@ -107,11 +109,68 @@ impl Address {
             .init(vec![SESSION]);
         Ok(Self {
             options,
+            given,
             password,
             allows_clear_text,
             lacks_tls: AtomicBool::new(false),
             is_durable,
         })
+    }
+
+    pub(crate) fn address_program(
+        &self,
+        command: &mut std::process::Command,
+        is_mariadb: bool,
+        more: &[&str],
+    ) {
+        let (options, mode) = (
+            mysql_async::Opts::from(self.options.clone()),
+            tls_mode(&self.given),
+        );
+        // An option file could name another server, or leave tables out.
+        command
+            .arg("--no-defaults")
+            .env("MYSQL_PWD", &*self.password.current());
+        let mut set = |name: &str, value: &str| {
+            command.arg(format!("--{name}={value}"));
+        };
+        set("user", options.user().unwrap_or_default());
+        let mode = if let Some(socket) = options.socket() {
+            set("host", "localhost");
+            set("protocol", "socket");
+            set("socket", socket);
+            "DISABLED"
+        } else {
+            set("host", options.ip_or_hostname());
+            set("protocol", "tcp");
+            set("port", &options.tcp_port().to_string());
+            &mode
+        };
+        for name in ["ssl-ca", "ssl-cert", "ssl-key"] {
+            self.given
+                .get(name)
+                .filter(|_| mode != "DISABLED")
+                .inspect(|path| set(name, path));
+        }
+        let flag = |is_on| if is_on { "1" } else { "0" };
+        if is_mariadb {
+            // These programs fall back to clear text unless they verify the server.
+            set(
+                "ssl-verify-server-cert",
+                flag(!matches!(mode, "DISABLED" | "PREFERRED")),
+            );
+            set("ssl", flag(mode != "DISABLED"));
+        } else {
+            if mode == "VERIFY_IDENTITY" && !self.given.contains_key("ssl-ca") {
+                set("ssl-capath", "/etc/ssl/certs");
+            }
+            set("ssl-mode", mode);
+            set("get-server-public-key", "1");
+            set("enable-cleartext-plugin", flag(options.enable_cleartext_plugin()));
+        }
+        command
+            .args(more)
+            .args(["--", options.db_name().unwrap_or_default()]);
     }
 
     async fn log_in(&self) -> mysql_async::Result<Link> {
@@ -160,6 +219,17 @@ impl Address {
     }
 }
 
+fn tls_mode(given: &BTreeMap<String, String>) -> String {
+    let default = if given.contains_key("ssl-ca") {
+        "VERIFY_IDENTITY"
+    } else {
+        "PREFERRED"
+    };
+    given
+        .get("ssl-mode")
+        .map_or(default.into(), |mode| mode.to_ascii_uppercase())
+}
+
 /// The TLS settings, and whether a server without TLS is accepted.
 fn tls(given: &BTreeMap<String, String>) -> Result<(Option<SslOpts>, bool), Error> {
     let file = |key: &str| match given.get(key) {
@@ -177,14 +247,7 @@ fn tls(given: &BTreeMap<String, String>) -> Result<(Option<SslOpts>, bool), Erro
         _ => return Err(unusable("give both ssl-cert and ssl-key, or neither")),
     };
     let (tls, authority) = (SslOpts::default().with_client_identity(identity), file("ssl-ca")?);
-    let default = if authority.is_some() {
-        "VERIFY_IDENTITY"
-    } else {
-        "PREFERRED"
-    };
-    let mode = given
-        .get("ssl-mode")
-        .map_or(default.into(), |mode| mode.to_ascii_uppercase());
+    let mode = tls_mode(given);
     match (&*mode, authority) {
         ("DISABLED", None) => Ok((None, true)),
         ("PREFERRED" | "REQUIRED", None) => Ok((

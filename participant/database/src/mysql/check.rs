@@ -272,6 +272,32 @@ pub(crate) async fn rights_on_waits(connection: &mut Conn) -> Result<Vec<Problem
     Ok(found)
 }
 
+/// Fails unless the login has the rights for a dump on the whole schema.
+pub(crate) async fn check_sees_all(connection: &mut Conn) -> Result<(), Error> {
+    let (account, grantee, database) = names(connection).await?;
+    let mut lacking = vec!["SELECT", "SHOW VIEW", "TRIGGER", "EVENT", "EXECUTE"];
+    for grant in rows(connection, "SHOW GRANTS").await?.concat() {
+        let parts = grant
+            .strip_prefix("GRANT ")
+            .and_then(|rest| rest.split_once(".* TO ")?.0.split_once(" ON "));
+        let Some((list, schemas)) = parts else { continue };
+        let matches = connection.exec_first("SELECT DATABASE() LIKE ?", (schemas.trim_matches(['`', '"']),));
+        if matches.await? == Some(true) || schemas == "*" {
+            let has = |right| {
+                list.split(',')
+                    .any(|one| [right, "ALL PRIVILEGES"].contains(&one.trim()))
+            };
+            // Whoever may read all schemas also sees all routines.
+            lacking.retain(|right| !(has(right) || *right == "EXECUTE" && schemas == "*" && has("SELECT")));
+        }
+    }
+    let (rights, on) = (lacking.join(", "), quoted(&database));
+    let why = format!(
+        "a dump by {account} could lack tables, triggers or routines; run GRANT {rights} ON {on}.* TO {grantee}"
+    );
+    lacking.is_empty().then_some(()).ok_or(Error::Statement(why))
+}
+
 async fn engines(connection: &mut Conn) -> Result<Vec<Problem>, Error> {
     let tables = format!(
         "SELECT table_name, t.engine FROM information_schema.tables t JOIN information_schema.engines e ON e.engine = t.engine \

@@ -82,7 +82,10 @@ impl Work<'_> {
         // MySQL lists the branches of the server's other schemas too, whose agents may have the same name.
         if matches!(connection, Connection::MySql(_)) && ids.iter().any(|id| id.branch.log != self.tables.log)
         {
-            let logs = connection.rows("SELECT log FROM covenant_mark").await?.concat();
+            let logs = connection
+                .rows("SELECT log FROM covenant_mark WHERE incarnation > 0")
+                .await?
+                .concat();
             ids.retain(|id| logs.contains(&format!("{:032x}", id.branch.log.0)));
         }
         self.progress.check_not_restored(connection).await?;

@@ -55,8 +55,8 @@ impl Reader {
         Error::Database(self.name.clone(), error)
     }
 
-    /// Begins a snapshot, and finds the stamp in it.
-    pub(super) async fn begin(&mut self, stamp: i64) -> Result<(), Error> {
+    /// Begins a snapshot, and finds the stamp in it. Call it in [`Holder::during_hold`](super::Holder::during_hold).
+    pub async fn begin(&mut self, stamp: i64) -> Result<(), Error> {
         let (connection, prefix) = (&self.connection, self.connection.prefix());
         let begin = match connection {
             Connection::Postgres(_) if !self.has_begun => "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY",
@@ -66,12 +66,10 @@ impl Reader {
         self.has_begun = true;
         let find = async {
             self.connection.execute(begin).await?;
-            self.connection
-                .rows(&format!("SELECT 1 FROM {prefix}mark WHERE bits = {stamp}"))
-                .await
+            has_stamp(&mut self.connection, stamp).await
         };
         match find.await {
-            Ok(found) if found.is_empty() => Err(Error::NoStamp(self.name.clone())),
+            Ok(false) => Err(Error::NoStamp(self.name.clone())),
             Err(crate::Error::Statement(why)) => Err(self.failed(crate::Error::Statement(format!(
                 "{why}; the URL must lead to the agent's database, and its login must be able to read {prefix}mark"
             )))),
@@ -117,4 +115,9 @@ impl Reader {
     pub async fn close(self) {
         self.connection.close().await;
     }
+}
+
+pub(super) async fn has_stamp(connection: &mut Connection, stamp: i64) -> Result<bool, crate::Error> {
+    let find = format!("SELECT 1 FROM {}mark WHERE bits = {stamp}", connection.prefix());
+    Ok(!connection.rows(&find).await?.is_empty())
 }

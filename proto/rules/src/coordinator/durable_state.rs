@@ -145,6 +145,9 @@ pub struct DurableState {
 pub type Fold = DurableState;
 
 impl DurableState {
+    /// The position of [`Cleared`] in a log that was restored together with its databases (N9). No lost tail has it.
+    pub const NOTHING_LOST: u64 = 0;
+
     /// Applies one durable record. If that finishes a transaction, returns its outcome for the archive.
     pub fn apply(&mut self, record: Record) -> Option<Arc<Outcome>> {
         match record {

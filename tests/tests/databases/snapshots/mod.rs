@@ -3,7 +3,10 @@
 mod holds;
 mod load;
 mod query;
+mod site_refusals;
+mod sites;
 
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use covenant_client::Client;
@@ -129,12 +132,24 @@ async fn snapshot(client: &Client, databases: [&Database; 2]) -> Result<Vec<Read
     Ok(readers)
 }
 
-/// Gives a command the URLs of "orders" and "stock".
-fn with_urls(command: Cmd, [orders, stock]: [&Database; 2]) -> Cmd {
-    command.env(
-        "COVENANT_DATABASES",
-        format!("{ORDERS}={} {STOCK}={}", orders.url(), stock.url()),
-    )
+fn urls([orders, stock]: [&Database; 2]) -> String {
+    format!("{ORDERS}={} {STOCK}={}", orders.url(), stock.url())
+}
+
+fn with_urls(command: Cmd, databases: [&Database; 2]) -> Cmd {
+    command.env("COVENANT_DATABASES", urls(databases))
+}
+
+fn backup(site: &Databases, to: &Path) -> Cmd {
+    with_urls(site.covenant("backup --site --max-hold 5s"), site.both())
+        .arg("--to")
+        .arg(to)
+}
+
+/// The data directory has the backup's name, with the extension `data`.
+fn restore(backup: &Path, into: [&Database; 2]) -> Cmd {
+    let command = covenant("restore --from").arg(backup).arg("--data-dir");
+    with_urls(command.arg(backup.with_extension("data")), into)
 }
 
 fn query(databases: &Databases, [orders, stock]: [&str; 2]) -> Cmd {

@@ -3,6 +3,7 @@
 pub(crate) mod accounts;
 pub(crate) mod audit;
 pub(crate) mod backup;
+mod backup_file;
 pub(crate) mod bench;
 pub(crate) mod branch;
 pub(crate) mod cluster;
@@ -34,7 +35,8 @@ pub(crate) mod reservations;
 pub(crate) mod restore;
 pub(crate) mod saga;
 pub(crate) mod serve;
-pub(crate) mod status;
+pub(crate) mod site;
+mod status;
 pub(crate) mod transfer;
 pub(crate) mod tx;
 pub(crate) mod waits;

@@ -4,25 +4,26 @@
 use std::path::{Path, PathBuf};
 
 use covenant_cluster::{REPLICA_ROLE, is_replica};
-use covenant_codec::{Audited, MAX_OPERATOR_WHO_BYTES, MAX_OPERATOR_WHY_BYTES};
-use covenant_journal::{BackupFile, Stopped};
-use covenant_rules::Operator;
+use covenant_journal::Stopped;
 use serde_json::json;
 
-use super::backup::{NewFile, Summary, mebibytes};
+use super::backup_file::{AuditArgs, NewFile, Summary, check, mebibytes};
 use super::offline::DirectoryArgs;
-use crate::admin::{agrees, default_actor};
+use crate::admin::agrees;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, Table, say};
-use crate::parse::{option, time_text};
+use crate::parse::option;
 
-/// Create a data directory from a backup. No server needs to be running.
+/// Restore a data directory, or a coordinator together with its databases. No coordinator needs to be running.
 #[derive(clap::Args)]
 #[command(after_help = "\
 The directory must be missing or empty. If a restore is interrupted, run it again. No server can start on the
 directory until a restore has finished.
 
-A coordinator gets a new lineage. It finishes the commits that are in the backup. For anything later it
+The backup of a site is also loaded into databases, which must exist and be empty. Its coordinator serves at once,
+and cannot be mixed up with the original. See docs/operating/site-backups.md.
+
+A coordinator alone gets a new lineage. It finishes the commits that are in the backup. For anything later it
 answers UNKNOWN, never ABORT. It starts as SUSPECT: make sure that the old coordinator has stopped, then run
 `covenant coordinator clear-suspect`. A branch in a database that the backup has no decision for stays prepared,
 and `covenant in-doubt` lists it as UNDECIDED.
@@ -36,20 +37,26 @@ docs/reference/ledger.md.
 Exit codes:
   0   restored
   2   the file is not a complete backup
+  4   a database was not reached
   5   permission was denied
-  6   the directory is not empty
+  6   the directory or a database is not empty, or a dump cannot be loaded
+  7   the restore of a site was interrupted
 
 Examples:
   covenant restore --from c1.backup --dry-run
-  covenant restore --from c1.backup --data-dir data/c1 --reason 'the disk failed'")]
+  covenant restore --from c1.backup --data-dir data/c1 --reason 'the disk failed'
+  COVENANT_DATABASES='orders=postgres://shop@new1/orders' covenant restore --from monday --data-dir data/c1")]
 pub(crate) struct RestoreArgs {
-    /// The file that `covenant backup` wrote.
+    /// The file or the directory that `covenant backup` wrote.
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
     /// The directory to create.
     #[arg(long, value_name = "DIR", required_unless_present = "dry_run")]
     data_dir: Option<PathBuf>,
-    /// Only verify the file and describe it.
+    /// For a site: the address of an empty database; repeat it for each. Default: the variable COVENANT_DATABASES, with white space between them.
+    #[arg(long = "database", value_name = "NAME=URL")]
+    databases: Vec<String>,
+    /// Only verify the backup and describe it. For a site with --data-dir, also check the directory and the databases.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -127,60 +134,19 @@ pub(crate) struct RetireArgs {
     output: Output,
 }
 
-#[derive(clap::Args, Clone)]
-pub(super) struct AuditArgs {
-    /// The reason, which is recorded in the new directory's audit log.
-    #[arg(long, value_name = "TEXT")]
-    reason: Option<String>,
-    /// The operator's name, which is recorded. Default: USER@HOST.
-    #[arg(long, value_name = "NAME", env = "COVENANT_ACTOR")]
-    actor: Option<String>,
-}
-
-impl AuditArgs {
-    fn entry(self, order: &str, backup: &BackupFile, after: &str) -> Vec<u8> {
-        let taken = time_text(backup.header.taken_unix_ms);
-        let before = format!("file of {taken}, SHA-256 {}", backup.sha256);
-        self.encode(order, &before, after)
-    }
-
-    pub(super) fn check(&self) -> Result<(), Failure> {
-        for (flag, text, max) in [
-            ("--actor", &self.actor, MAX_OPERATOR_WHO_BYTES),
-            ("--reason", &self.reason, MAX_OPERATOR_WHY_BYTES),
-        ] {
-            if let Some(bytes) = text.as_ref().map(String::len).filter(|bytes| *bytes > max) {
-                let why = format!("{flag} has {bytes} bytes; give at most {max}");
-                return Err(Failure::usage("INVALID_ARGUMENT", why));
-            }
-        }
-        Ok(())
-    }
-
-    pub(super) fn encode(self, order: &str, before: &str, after: &str) -> Vec<u8> {
-        let (who, why) = (
-            self.actor.unwrap_or_else(default_actor),
-            self.reason.unwrap_or_default(),
-        );
-        Audited {
-            at: covenant_client::unix_now(),
-            by: &Operator {
-                who: who.into(),
-                why: why.into(),
-            },
-            order,
-            transaction_id: None,
-            xid: None,
-            participants: &[],
-            before,
-            after,
-        }
-        .encode()
-    }
-}
-
 pub(crate) async fn restore(args: RestoreArgs) -> Result<Exit, Failure> {
     args.by.check()?;
+    if args.from.is_dir() {
+        let into = (args.data_dir.as_deref(), args.dry_run);
+        return super::site::restore(&args.from, into, &args.databases, args.by, args.output).await;
+    }
+    if !args.databases.is_empty() {
+        let why = format!(
+            "{} is no directory, and only a backup with --site has databases",
+            args.from.display()
+        );
+        return Err(Failure::usage("BACKUP_FILE", why));
+    }
     let backup = check(&args.from)?;
     let mut summary = Summary::of(&args.from, &backup);
     let Some(directory) = args.data_dir.filter(|_| !args.dry_run) else {
@@ -209,18 +175,6 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<Exit, Failure> {
     restore.finish(&args.by.entry("Restore", &backup, &after))?;
     say(&format!("restored ({after}); now {next} ({section})"));
     summary.show(args.output)
-}
-
-fn check(path: &Path) -> Result<BackupFile, Failure> {
-    BackupFile::check(path, mebibytes("checked")).map_err(|error| {
-        let Failure { exit, message, .. } = error.into();
-        let exit = if exit == Exit::NotAllowed {
-            exit
-        } else {
-            Exit::Usage
-        };
-        Failure::new(exit, "BACKUP_FILE", message)
-    })
 }
 
 pub(crate) async fn relocate(args: MoveArgs) -> Result<Exit, Failure> {

@@ -86,6 +86,10 @@ impl Databases {
         })
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Database)> {
+        self.0.iter().map(|(name, database)| (name.as_str(), database))
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }

@@ -8,9 +8,8 @@ use covenant_kit::table::column;
 use serde_json::json;
 
 use crate::admin::agrees;
-use crate::commands::backup::{NewFile, Summary, mebibytes};
+use crate::commands::backup_file::{AuditArgs, NewFile, Summary, mebibytes};
 use crate::commands::offline::{DirectoryArgs, INTERRUPTED, Report, Scratch};
-use crate::commands::restore::AuditArgs;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, Table, say};
 use crate::parse::option;

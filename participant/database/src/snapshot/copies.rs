@@ -1,0 +1,199 @@
+//! Holds the SQL around a dump: what a backup notes about a database, and what makes a restored one a site's own.
+
+use covenant_agent::xa::Tag;
+use covenant_rules::{Floor, Lineage};
+use serde::{Deserialize, Serialize};
+
+use super::reader::REPLACED;
+use super::{Error, Reader};
+use crate::Database;
+use crate::connection::Connection;
+
+/// A query for PostgreSQL, and the same for MySQL and MariaDB.
+type Both<'a> = [&'a str; 2];
+
+const NO_ROWS: &str = "SELECT 1 WHERE 1 = 0";
+
+const SERVER: Both = [
+    "SELECT 'PostgreSQL', split_part(current_setting('server_version'), ' ', 1), current_database(), getdatabaseencoding()",
+    "SELECT IF(VERSION() LIKE '%MariaDB%', 'MariaDB', 'MySQL'), SUBSTRING_INDEX(VERSION(), '-', 1), DATABASE(), ''",
+];
+
+const ROLES: &str = "SELECT DISTINCT pg_get_userbyid(refobjid) FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass \
+    AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
+
+const NOT_COVERED: Both = [
+    "SELECT oid::regclass FROM pg_class WHERE relkind = 'f'",
+    "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() AND engine <> 'InnoDB'",
+];
+
+const BARRIERS: &str =
+    "SELECT oid::regclass FROM pg_class WHERE relname = 'covenant_barrier_id' AND relkind = 'r'";
+
+/// What belongs to an extension does not count, because hosted servers install some in every database.
+const CONTENT: Both = [
+    "SELECT name FROM (SELECT tableoid AS catalog, oid, oid::regclass::text AS name FROM pg_class \
+     WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't' \
+     UNION ALL SELECT tableoid, oid, proname FROM pg_proc) o WHERE oid >= 16384 \
+     AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = catalog AND objid = o.oid AND deptype = 'e') LIMIT 1",
+    "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() \
+     UNION ALL SELECT routine_name FROM information_schema.routines WHERE routine_schema = DATABASE() \
+     UNION ALL SELECT event_name FROM information_schema.events WHERE event_schema = DATABASE() LIMIT 1",
+];
+
+/// A database and its server.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Server {
+    /// PostgreSQL, MySQL or MariaDB.
+    pub product: String,
+    /// Such as 15.4.
+    pub version: String,
+    /// The database's name on the server.
+    pub database: String,
+    /// In PostgreSQL, the database's encoding.
+    pub encoding: String,
+}
+
+/// What a restore must know about a database's content.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Contents {
+    /// In PostgreSQL, the roles that own something or have a right.
+    pub roles: Vec<String>,
+    /// The ids of the barriers of the services that keep their actions here.
+    pub barriers: Vec<String>,
+    /// The tables that no snapshot covers.
+    pub tables_outside: Vec<String>,
+}
+
+impl Reader {
+    async fn values(&mut self, [postgres, mysql]: Both<'_>) -> Result<Vec<String>, Error> {
+        let sql = match self.connection {
+            Connection::Postgres(_) => postgres,
+            Connection::MySql(_) => mysql,
+        };
+        let rows = self.connection.rows(sql).await;
+        Ok(rows.map_err(|error| self.failed(error))?.concat())
+    }
+
+    /// Describes the server.
+    pub async fn server(&mut self) -> Result<Server, Error> {
+        let [product, version, database, encoding] =
+            self.values(SERVER).await?.try_into().unwrap_or_default();
+        Ok(Server {
+            product,
+            version,
+            database,
+            encoding,
+        })
+    }
+
+    /// Fails if a dump with this login would lack something without a word. MySQL and MariaDB hide the tables, triggers
+    /// and routines on which it has no right.
+    pub async fn check_sees_all(&mut self) -> Result<(), Error> {
+        let Connection::MySql(link) = &mut self.connection else {
+            return Ok(());
+        };
+        let checked = crate::mysql::check_sees_all(link).await;
+        checked.map_err(|error| self.failed(error))
+    }
+
+    /// Describes the database's content.
+    pub async fn contents(&mut self) -> Result<Contents, Error> {
+        let mut barriers = Vec::new();
+        for table in self.values([BARRIERS, NO_ROWS]).await? {
+            barriers.extend(self.values([&format!("SELECT id FROM {table}"), NO_ROWS]).await?);
+        }
+        Ok(Contents {
+            roles: self.values([ROLES, NO_ROWS]).await?,
+            barriers,
+            tables_outside: self.values(NOT_COVERED).await?,
+        })
+    }
+
+    /// Returns the id under which `pg_dump` can use the snapshot while it is open. Other servers have none.
+    pub async fn export(&mut self) -> Result<Option<String>, Error> {
+        let export = "SET idle_in_transaction_session_timeout = 0; SELECT pg_export_snapshot()";
+        Ok(self.values([export, NO_ROWS]).await?.pop())
+    }
+
+    /// Fails if the snapshot has lost a table's rows. Call it once `pg_dump` has locked the tables.
+    pub async fn check_tables(&mut self) -> Result<(), Error> {
+        self.check_none_replaced(REPLACED).await
+    }
+
+    /// Names a table, a view or a routine of the database, unless it is empty.
+    pub async fn any_content(&mut self) -> Result<Option<String>, Error> {
+        Ok(self.values(CONTENT).await?.pop())
+    }
+
+    /// Lists the roles of a PostgreSQL server.
+    pub async fn known_roles(&mut self) -> Result<Vec<String>, Error> {
+        self.values(["SELECT rolname FROM pg_roles", NO_ROWS]).await
+    }
+
+    /// Names the database in the same way for all URLs that lead to it.
+    pub async fn place(&mut self) -> Result<Vec<String>, Error> {
+        let postgres = format!("{}, current_database()", crate::postgres::INSTANCE);
+        self.values([
+            &postgres,
+            &format!("{}, @@datadir, DATABASE()", crate::mysql::INSTANCE),
+        ])
+        .await
+    }
+
+    /// The identity that [`adopt`] will give the database with this seed.
+    pub async fn identity_for(&mut self, seed: u128) -> Result<Lineage, Error> {
+        let mysql = format!("SELECT LEFT(SHA2(CONCAT(BINARY '{seed:032x}', DATABASE()), 256), 32)");
+        let found = self
+            .values([&format!("SELECT '{seed:032x}'"), &mysql])
+            .await?
+            .concat();
+        let invalid = |_| self.failed(crate::Error::Statement(format!("{found:?} is no identity")));
+        u128::from_str_radix(&found, 16).map(Lineage).map_err(invalid)
+    }
+}
+
+/// Parts a restored database from its original (N9), if it has the backup's stamp. It gets the identity of a random
+/// `seed`, and notes that it has every commit of the former log below this mark.
+///
+/// # Errors
+/// The database is unchanged after an error.
+pub async fn adopt(
+    name: &str,
+    database: &Database,
+    (stamp, seed): (i64, u128),
+    (former, mark): (Lineage, Floor),
+) -> Result<(), Error> {
+    let change = async |connection: &mut Connection| {
+        let (prefix, tag, log) = (connection.prefix(), Tag::of(name), format!("{:032x}", former.0));
+        if !super::reader::has_stamp(connection, stamp).await? {
+            return Err(crate::Error::Statement(
+                "it lacks the backup's stamp, so the dump was not loaded into it".into(),
+            ));
+        }
+        let identity = match connection {
+            Connection::Postgres(_) => "identity",
+            Connection::MySql(_) => "seed",
+        };
+        let Floor { counter, seq } = mark;
+        // Without their times, no other log is taken for a lost one (A23). The proofs would never be deleted (A10).
+        let statements = format!(
+            "UPDATE {prefix}identity SET {identity} = '{seed:032x}'; \
+             DELETE FROM {prefix}mark WHERE incarnation = 0 AND tag <> '{tag}'; \
+             UPDATE {prefix}mark SET incarnation = 0; \
+             UPDATE {prefix}mark SET low_counter = {counter}, low_seq = {seq} \
+             WHERE tag = '{tag}' AND log = '{log}' AND (low_counter, low_seq) < ({counter}, {seq}); \
+             DELETE FROM {prefix}proof WHERE xa_id LIKE '%.{log}.{tag}.%'"
+        );
+        connection.execute(&statements).await
+    };
+    let adopt = async {
+        let mut connection = database.connect().await?;
+        connection.in_transaction(change).await?;
+        connection.close().await;
+        Ok(())
+    };
+    adopt
+        .await
+        .map_err(|error| Error::Database(name.to_owned(), error))
+}

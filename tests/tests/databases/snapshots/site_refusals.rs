@@ -1,0 +1,185 @@
+//! A backup of a site that fails leaves nothing, and a restore that is refused changes nothing.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use covenant_tests::databases::PASSWORD;
+
+use super::*;
+
+/// Writes a program that passes `--version` on, and otherwise runs the script. `$REAL` is the real one.
+fn stand_in(directory: &Path, name: &str, script: &str) -> Result<()> {
+    let path = directory.join(name);
+    std::fs::write(
+        &path,
+        format!("#!/bin/sh\nREAL={name}\n[ \"$1\" != --version ] || exec $REAL \"$1\"\n{script}\n"),
+    )?;
+    Ok(std::fs::set_permissions(path, PermissionsExt::from_mode(0o755))?)
+}
+
+#[tokio::test]
+async fn a_backup_that_fails_or_is_killed_cannot_be_taken_for_a_whole_one() -> Result<()> {
+    let (site, programs, folder) = (bank(Setup::default()).await?, scratch()?, scratch()?);
+    let (programs, path) = (programs.path(), folder.path().join("b"));
+    let with = |variable| backup(&site, &path).env(variable, programs).dir(programs);
+    let left = || {
+        Ok::<_, std::io::Error>(Vec::from_iter(
+            folder.path().read_dir()?.flatten().map(|one| one.path()),
+        ))
+    };
+    with("MYSQL_BINDIR")
+        .exits(6)
+        .await?
+        .says(&["DUMP_PROGRAM", "mariadb-dump", "none was found"])?;
+    stand_in(programs, "pg_dump", "")?;
+    std::fs::write(
+        programs.join("pg_dump"),
+        "#!/bin/sh\necho 'pg_dump (PostgreSQL) 12.1'",
+    )?;
+    with("PG_BINDIR")
+        .exits(6)
+        .await?
+        .says(&["DUMP_PROGRAM", "is that of PostgreSQL 12.1"])?;
+    let only_orders = backup(&site, &path)
+        .arg("--database")
+        .arg(site.orders.named_url());
+    only_orders.exits(2).await?.says(&["\"stock\" has no URL"])?;
+    for (script, said) in [
+        (r#"$REAL "$@"; echo 'disk error' >&2; exit 2"#, "disk error"),
+        (
+            r#"echo "$@" >arguments; $REAL --no-defaults --no-data $(shift; echo "$@")"#,
+            "another moment",
+        ),
+    ] {
+        stand_in(programs, "mariadb-dump", script)?;
+        with("MYSQL_BINDIR")
+            .exits(6)
+            .await?
+            .says(&["BACKUP_FAILED", said])?;
+    }
+    ensure!(!std::fs::read_to_string(programs.join("arguments"))?.contains(PASSWORD));
+    stand_in(
+        programs,
+        "pg_dump",
+        r#"psql -qc 'TRUNCATE transfer'; exec $REAL "$@""#,
+    )?;
+    with("PG_BINDIR")
+        .exits(1)
+        .await?
+        .says(&["the table transfer was truncated"])?;
+    site.stock.admin("REVOKE TRIGGER ON stock.* FROM app").await?;
+    backup(&site, &path)
+        .exits(1)
+        .await?
+        .says(&["GRANT TRIGGER ON `stock`.*"])?;
+    site.stock.admin("GRANT TRIGGER ON stock.* TO app").await?;
+    assert_eq!(left()?.len(), 0);
+
+    // This one waits until the command has ended.
+    stand_in(programs, "pg_dump", r#"$REAL "$@"; read -r line"#)?;
+    for is_killed in [false, true] {
+        let mut running = with("PG_BINDIR").spawn()?;
+        eventually(async || {
+            left()?
+                .iter()
+                .any(|one| one.join("1-orders.dump").exists())
+                .then_some(())
+                .context("no dump")
+        })
+        .await?;
+        prepared(&site).await?.execute().await?.is("COMMITTED")?;
+        match is_killed {
+            true => running.kill()?,
+            false => running
+                .interrupt()
+                .and(running.finished(WAIT_LIMIT).await?.exits(7).map(drop))?,
+        }
+        assert_eq!((path.exists(), left()?.len()), (false, is_killed.into()));
+    }
+    covenant("restore --dry-run --from")
+        .args(left()?)
+        .exits(2)
+        .await?
+        .says(&["not a complete backup"])?;
+
+    // The first hold runs out, and the second one serves.
+    stand_in(
+        programs,
+        "mariadb-dump",
+        r#"mkdir once 2>/dev/null && read -r line; exec $REAL "$@""#,
+    )?;
+    with("MYSQL_BINDIR").exits(0).await?;
+    assert_eq!(left()?, [&*path]);
+    assert_eq!(path.metadata()?.permissions().mode() & 0o077, 0);
+    backup(&site, &path).exits(6).await?.says(&["never overwrites"])
+}
+
+#[tokio::test]
+async fn a_restore_checks_everything_before_it_writes() -> Result<()> {
+    let site = bank(Setup::default()).await?;
+    site.orders
+        .admin("CREATE ROLE auditor; GRANT SELECT ON account TO auditor")
+        .await?;
+    let trigger = "CREATE TRIGGER noted AFTER UPDATE ON account FOR EACH ROW INSERT INTO stock.transfer VALUES ('a\r\n😀')";
+    site.stock.run(trigger).await?;
+    let (path, (orders, stock)) = (site.directory().join("b"), Setup::default().servers().await?);
+    backup(&site, &path).exits(0).await?;
+    let data = path.with_extension("data");
+    let refused = async |databases, code, said: &str| {
+        for flags in ["--dry-run", ""] {
+            restore(&path, databases)
+                .words(flags)
+                .exits(code)
+                .await?
+                .says(&[said])?;
+        }
+        ensure!(!data.exists());
+        Ok(())
+    };
+    refused([&orders, &stock], 6, "lacks the roles [\"auditor\"]").await?;
+    orders.admin("CREATE ROLE auditor").await?;
+    let beside = site.stock.another("copy").await?;
+    refused([&site.orders, &stock], 6, "never overwrites").await?;
+    refused([&orders, &site.stock], 6, "never overwrites").await?;
+    refused([&stock, &orders], 6, "the dump needs PostgreSQL").await?;
+    refused([&orders, &beside], 6, "could change the original").await?;
+    for (file, said) in [
+        ("1-orders.dump", "checksum"),
+        ("2-stock.sql", "checksum"),
+        ("log.backup", "checksum"),
+        ("manifest.json", "EOF"),
+    ] {
+        let whole = std::fs::read(path.join(file))?;
+        std::fs::write(path.join(file), &whole[..whole.len() - 5])?;
+        refused([&orders, &stock], 2, said).await?;
+        std::fs::write(path.join(file), whole)?;
+    }
+    let new = [&orders, &stock];
+    restore(&path, new)
+        .arg("--dry-run")
+        .json(0)
+        .await?
+        .has("dry_run=true lineage=null")?;
+    ensure!(!data.exists());
+
+    stand_in(site.directory(), "pg_restore", "echo 'no space' >&2; exit 1")?;
+    restore(&path, new)
+        .env("PG_BINDIR", site.directory())
+        .exits(6)
+        .await?
+        .says(&["RESTORE_FAILED", "no space"])?;
+    Launch::coordinator(&data)?
+        .command()?
+        .exits(6)
+        .await?
+        .says(&["restore"])?;
+    restore(&path, new).exits(0).await?;
+    restore(&path, new)
+        .arg("--dry-run")
+        .exits(6)
+        .await?
+        .says(&["DATA_DIRECTORY"])?;
+    stock.run("UPDATE account SET balance = 1 WHERE id = 0").await?;
+    assert_eq!(stock.rows("SELECT name FROM transfer").await?, [["a\r\n😀"]]);
+    Ok(())
+}

@@ -1,0 +1,157 @@
+//! `covenant backup --site`: writes the log and a dump of each database into a new directory.
+//!
+//! The directory gets its manifest and its name only after every file is on disk and has been read back.
+
+use std::cell::RefCell;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use covenant_agent::xa::RESOURCE_SERVER;
+use covenant_database::snapshot::Holder;
+use covenant_kit::temp_dir::{COPY_PREFIX, claim_copy};
+use covenant_proto::v1::Stamp;
+use futures_util::future::{join_all, try_join_all};
+
+use super::dump::{Source, create};
+use super::manifest::{self, Manifest, Stored};
+use crate::args::{READ_TIMEOUT, talking_to};
+use crate::commands::backup_file::{NewFile, begin_download, folder_of_new, mebibytes, unwritable};
+use crate::commands::database::Databases;
+use crate::exit::{Exit, Failure};
+use crate::output::{Output, say};
+use crate::parse::time_text;
+use crate::stop::{Stop, unless_stopped};
+
+const LOG_FILE: &str = "log.backup";
+
+pub(crate) async fn back_up(
+    to: &Path,
+    (holder, endpoint): (&Holder, &str),
+    databases: &Databases,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let (folder, failed) = (folder_of_new(to)?, |error: io::Error| {
+        unwritable(to, &error.kind().into())
+    });
+    let private = PermissionsExt::from_mode(0o700);
+    let mut directory = tempfile::Builder::new()
+        .prefix(COPY_PREFIX)
+        .permissions(private)
+        .tempdir_in(folder)
+        .map_err(failed)?;
+    let _claim = claim_copy(directory.path());
+    let written = unless_stopped(
+        Stop::on_signal()?,
+        write(directory.path(), (holder, endpoint), databases),
+    )
+    .await;
+    let interrupted = || {
+        Failure::new(
+            Exit::Unknown,
+            "INTERRUPTED",
+            "the backup was interrupted, and nothing was created",
+        )
+    };
+    let manifest = written.ok_or_else(interrupted)??;
+    let force = |path: &Path| File::open(path).and_then(|file| file.sync_all()).map_err(failed);
+    for one in &manifest.databases {
+        force(&directory.path().join(&one.stored.file))?;
+    }
+    manifest.check(directory.path())?;
+    let mut file = create(&directory.path().join(manifest::NAME))?;
+    let text = serde_json::to_string_pretty(&manifest).map_err(|error| failed(error.into()))?;
+    writeln!(file, "{text}")
+        .and_then(|()| file.sync_all())
+        .map_err(failed)?;
+    force(directory.path())?;
+    // A directory can replace neither a file nor a directory with content.
+    std::fs::rename(&directory, to).map_err(failed)?;
+    directory.disable_cleanup(true);
+    force(folder)?;
+    for one in manifest
+        .databases
+        .iter()
+        .filter(|one| !one.contents.tables_outside.is_empty())
+    {
+        say(&format!(
+            "warning: {}: no snapshot covers the tables {:?}",
+            one.name, one.contents.tables_outside
+        ));
+    }
+    output.one(&manifest, |wide| vec![manifest.table(wide)])?;
+    Ok(Exit::Done)
+}
+
+/// The log would have commits that a database which is left out lacks.
+async fn check_none_left_out(holder: &Holder, databases: &Databases) -> Result<(), Failure> {
+    for known in holder.operators.list_databases(READ_TIMEOUT).await? {
+        if known.server != RESOURCE_SERVER {
+            databases.get(&known.name)?;
+        }
+    }
+    let why = "no database is named; give each as NAME=URL, or leave out --site to back up only the log";
+    (databases.len() > 0)
+        .then_some(())
+        .ok_or_else(|| Failure::usage("DATABASE_URL", why))
+}
+
+async fn write(
+    directory: &Path,
+    (holder, endpoint): (&Holder, &str),
+    databases: &Databases,
+) -> Result<Manifest, Failure> {
+    check_none_left_out(holder, databases).await?;
+    let mut sources = try_join_all(
+        databases
+            .iter()
+            .map(|(name, database)| Source::connect(name, database)),
+    )
+    .await?;
+    // The log's stream is not read during the hold, so it must not share a connection with the release.
+    let link = talking_to(covenant_net::Role::Coordinator, endpoint)?;
+    let open = async |stamps: Vec<Stamp>| {
+        let until = tokio::time::Instant::now() + holder.max_hold;
+        // N8: the log comes first, so the dumps have the effect of every answer and acknowledgement in it.
+        let log = begin_download(&link).await?;
+        let opened = join_all(
+            sources
+                .iter_mut()
+                .zip(stamps)
+                .map(|(source, stamp)| source.open(stamp.value, until)),
+        )
+        .await;
+        Ok::<_, Failure>((log, opened.into_iter().collect::<Result<Vec<_>, _>>()?))
+    };
+    let names = databases.iter().map(|(name, _)| name.to_owned()).collect();
+    let (moment, (pieces, opened)) = holder.during_hold(names, open).await?;
+    let moment = time_text(moment);
+    say(&format!(
+        "the snapshots of {moment} are open, and commits go on; writing the files"
+    ));
+    let shown = RefCell::new((0, mebibytes("dumped")));
+    let progress = |bytes| {
+        let (total, show) = &mut *shown.borrow_mut();
+        *total += bytes as u64;
+        show(*total);
+    };
+    let path = directory.join(LOG_FILE);
+    let log = NewFile::create(&path)?;
+    let dumps = (1..).zip(sources).zip(opened);
+    let dumps = dumps.map(|((number, source), opened)| source.dump(opened, (directory, number), progress));
+    let ((), databases) = tokio::try_join!(log.receive(pieces), try_join_all(dumps))?;
+    let checked = log.check()?;
+    log.publish()?;
+    let log = Stored {
+        file: LOG_FILE.into(),
+        bytes: checked.bytes,
+        sha256: checked.sha256,
+    };
+    Ok(Manifest {
+        format: manifest::FORMAT,
+        moment,
+        log,
+        databases,
+    })
+}

@@ -1,0 +1,153 @@
+//! Reads and writes the manifest of a site's backup. It is written last, so a directory without it is no backup.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use covenant_database::snapshot::{Contents, Server};
+use covenant_kit::table::{Table, column};
+use covenant_kit::text_file;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use crate::commands::backup_file::mebibytes;
+use crate::exit::{Exit, Failure};
+
+pub(super) const NAME: &str = "manifest.json";
+
+pub(super) const FORMAT: u64 = 1;
+
+const MAX_BYTES: usize = 16 << 20;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Manifest {
+    pub(super) format: u64,
+    pub(super) moment: String,
+    pub(super) log: Stored,
+    pub(super) databases: Vec<Dumped>,
+}
+
+/// A file beside the manifest.
+#[derive(Serialize, Deserialize, PartialEq)]
+pub(super) struct Stored {
+    pub(super) file: String,
+    pub(super) bytes: u64,
+    pub(super) sha256: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Dumped {
+    /// The name of its agent.
+    pub(super) name: String,
+    #[serde(flatten)]
+    pub(super) stored: Stored,
+    #[serde(flatten)]
+    pub(super) server: Server,
+    /// The version of the dump program.
+    pub(super) program: String,
+    /// As text, because many readers of JSON would round it.
+    pub(super) stamp: String,
+    #[serde(flatten)]
+    pub(super) contents: Contents,
+}
+
+/// The size and the checksum of a file's bytes so far.
+#[derive(Default)]
+pub(super) struct Sum(u64, Sha256);
+
+impl Sum {
+    pub(super) fn add(&mut self, piece: &[u8]) {
+        self.0 += piece.len() as u64;
+        self.1.update(piece);
+    }
+
+    pub(super) fn of(self, file: String) -> Stored {
+        let (bytes, sha256) = (
+            self.0,
+            self.1
+                .finalize()
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect(),
+        );
+        Stored { file, bytes, sha256 }
+    }
+}
+
+pub(super) fn damaged(path: &Path, why: impl std::fmt::Display) -> Failure {
+    Failure::usage("BACKUP_FILE", format!("{}: {why}", path.display()))
+}
+
+pub(super) fn unreadable(path: &Path, error: &io::Error) -> Failure {
+    let mut failure = damaged(path, error);
+    if error.kind() == io::ErrorKind::PermissionDenied {
+        failure.exit = Exit::NotAllowed;
+    }
+    failure
+}
+
+impl Manifest {
+    /// Reads the manifest of a directory, and checks every file.
+    pub(super) fn read(directory: &Path) -> Result<Self, Failure> {
+        let path = directory.join(NAME);
+        if !path.try_exists().map_err(|error| unreadable(&path, &error))? {
+            return Err(damaged(
+                directory,
+                format!("this directory has no {NAME}, so it is not a complete backup of a site"),
+            ));
+        }
+        let text = text_file::read(&path, MAX_BYTES).map_err(|why| damaged(&path, why))?;
+        let value: serde_json::Value = serde_json::from_str(&text).map_err(|why| damaged(&path, why))?;
+        if value["format"].as_u64() > Some(FORMAT) {
+            return Err(damaged(&path, "a newer version of Covenant wrote it"));
+        }
+        let manifest: Self = serde_json::from_value(value).map_err(|why| damaged(&path, why))?;
+        manifest.check(directory).map(|()| manifest)
+    }
+
+    pub(super) fn check(&self, directory: &Path) -> Result<(), Failure> {
+        let (mut progress, mut checked, mut piece) = (mebibytes("checked"), 0, vec![0; 1 << 20]);
+        for stored in self.databases.iter().map(|one| &one.stored).chain([&self.log]) {
+            let (path, mut sum) = (directory.join(&stored.file), Sum::default());
+            if stored.file.contains('/') {
+                return Err(damaged(&path, "the manifest names a file outside its directory"));
+            }
+            let mut file = File::open(&path).map_err(|error| unreadable(&path, &error))?;
+            while let read @ 1.. = file.read(&mut piece).map_err(|error| unreadable(&path, &error))? {
+                sum.add(&piece[..read]);
+                checked += read as u64;
+                progress(checked);
+            }
+            if sum.of(stored.file.clone()) != *stored {
+                let why = "its checksum differs from the manifest's, so it is cut off, changed, or of another backup";
+                return Err(damaged(&path, why));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn table(&self, wide: bool) -> Table {
+        let columns = [
+            column("FILE", "file"),
+            column("CONTENT", "content"),
+            column("MOMENT", "moment"),
+            column("BYTES", "bytes").right(),
+            column("SHA256", "sha256"),
+        ];
+        let row = |one: &Stored, content: String| json!({"file": one.file, "content": content, "moment": self.moment, "bytes": one.bytes, "sha256": one.sha256});
+        let dump = |one: &Dumped| {
+            row(
+                &one.stored,
+                format!("{} ({} {})", one.name, one.server.product, one.server.version),
+            )
+        };
+        Table::of(
+            &columns,
+            [row(&self.log, "the log".into())]
+                .into_iter()
+                .chain(self.databases.iter().map(dump)),
+            wide,
+        )
+    }
+}

@@ -1,0 +1,11 @@
+//! Backs up and restores a whole site: the coordinator's log and its databases, from one moment (N8, N9).
+
+mod backup;
+mod dump;
+mod manifest;
+mod programs;
+mod restore;
+mod target;
+
+pub(super) use backup::back_up;
+pub(super) use restore::restore;

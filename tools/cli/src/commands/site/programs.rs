@@ -1,0 +1,232 @@
+//! Finds and runs the databases' own programs for dumps. A password reaches them only through their environment.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use covenant_database::Database;
+use covenant_kit::child;
+use tokio::io::AsyncReadExt;
+use tokio::process::{Child, Command};
+use tokio::task::JoinHandle;
+
+use crate::exit::{Exit, Failure};
+use crate::output::say;
+
+pub(super) const POSTGRES: &str = "PostgreSQL";
+pub(super) const MARIADB: &str = "MariaDB";
+
+/// How much of the end of a program's messages is kept.
+const MAX_MESSAGE_BYTES: usize = 2_000;
+
+#[derive(Clone, Copy)]
+pub(super) enum Job {
+    Dump,
+    Load,
+}
+
+/// The part of a version that decides what a program or a server understands.
+pub(super) fn release(product: &str, version: &str) -> Vec<u32> {
+    let numbers = version
+        .split(|one: char| !one.is_ascii_digit())
+        .map_while(|number| number.parse().ok());
+    numbers.take(if product == POSTGRES { 1 } else { 2 }).collect()
+}
+
+/// Reads the product and its version in the answer to `--version`. MariaDB's programs also have a version of their own.
+fn identify(text: &str) -> Option<(&'static str, &str)> {
+    let mut words = text.split_whitespace().skip(1);
+    let mut versions = words
+        .clone()
+        .filter(|word| word.starts_with(|one: char| one.is_ascii_digit()));
+    let (product, version) = match versions.clone().find(|word| word.contains(MARIADB)) {
+        Some(version) => (MARIADB, version),
+        None if words.any(|word| word == "(PostgreSQL)") => (POSTGRES, versions.next()?),
+        None => ("MySQL", versions.nth(text.contains(" Distrib ").into())?),
+    };
+    Some((product, version.split(['-', ',']).next()?))
+}
+
+pub(super) struct Program {
+    path: PathBuf,
+    product: &'static str,
+    pub(super) version: String,
+}
+
+impl Program {
+    /// Finds the oldest one that is not older than `version`. A newer one may write what the server does not understand.
+    pub(super) fn find(job: Job, product: &str, version: &str) -> Result<Self, Failure> {
+        let (names, package, variable): (&[&str], _, _) = match (product, job) {
+            (POSTGRES, Job::Dump) => (&["pg_dump"], "postgresql-client", "PG_BINDIR"),
+            (POSTGRES, Job::Load) => (&["pg_restore"], "postgresql-client", "PG_BINDIR"),
+            (MARIADB, Job::Dump) => (&["mariadb-dump", "mysqldump"], "mariadb-client", "MYSQL_BINDIR"),
+            (MARIADB, Job::Load) => (&["mariadb", "mysql"], "mariadb-client", "MYSQL_BINDIR"),
+            (_, Job::Dump) => (&["mysqldump"], "mysql-client", "MYSQL_BINDIR"),
+            (_, Job::Load) => (&["mysql"], "mysql-client", "MYSQL_BINDIR"),
+        };
+        let paths = directories(variable)
+            .into_iter()
+            .flat_map(|directory| names.iter().map(move |name| directory.join(name)));
+        let (needed, mut others) = (release(product, version), Vec::new());
+        for found in paths.filter(|path| path.is_file()).filter_map(Self::at) {
+            if found.product == product && found.release() == needed {
+                return Ok(found);
+            }
+            others.push(found);
+        }
+        let instead = others.first().map_or("none was found".into(), |one| {
+            format!(
+                "{} is that of {} {}",
+                one.path.display(),
+                one.product,
+                one.version
+            )
+        });
+        let newer = others
+            .into_iter()
+            .filter(|one| one.product == product && one.release() > needed);
+        newer.min_by_key(Self::release).ok_or_else(|| {
+            let (name, needed) = (names[0], Vec::from_iter(needed.iter().map(u32::to_string)).join("."));
+            let why = format!(
+                "{name} of {product} {needed} or later is needed, and {instead}; install the package {package}, or set \
+                 {variable} to the program's directory"
+            );
+            Failure::new(Exit::WrongState, "DUMP_PROGRAM", why)
+        })
+    }
+
+    fn at(path: PathBuf) -> Option<Self> {
+        let printed = child::command(&path, &["--version"]).output().ok()?.stdout;
+        let (product, version) = identify(str::from_utf8(&printed).ok()?)?;
+        Some(Self {
+            path,
+            product,
+            version: version.to_owned(),
+        })
+    }
+
+    pub(super) fn release(&self) -> Vec<u32> {
+        release(self.product, &self.version)
+    }
+
+    /// Starts it with pipes. A failure gets this code, and the database's name. It is killed when the result is dropped.
+    pub(super) fn start(
+        &self,
+        (code, name): (&'static str, &str),
+        database: &Database,
+        options: &str,
+    ) -> Result<Running, Failure> {
+        let mut command = child::command(&self.path, &[]);
+        database.address_program(
+            &mut command,
+            self.product == MARIADB,
+            &Vec::from_iter(options.split_whitespace()),
+        );
+        let mut command = Command::from(command);
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let who = format!("{name}: {}", self.path.display());
+        // In a group of its own, it leaves Ctrl-C to this process.
+        let spawned = command.kill_on_drop(true).process_group(0).spawn();
+        let mut child =
+            spawned.map_err(|why| Failure::new(Exit::WrongState, "DUMP_PROGRAM", format!("{who}: {why}")))?;
+        let mut stderr = child.stderr.take().expect("it is piped");
+        let messages = tokio::spawn(async move {
+            let mut kept = Vec::new();
+            while let Ok(1..) = stderr.read_buf(&mut kept).await {
+                kept.drain(..kept.len().saturating_sub(MAX_MESSAGE_BYTES));
+            }
+            String::from_utf8_lossy(&kept)
+                .trim()
+                .replace(char::is_control, " ")
+        });
+        Ok(Running {
+            child,
+            messages,
+            code,
+            who,
+        })
+    }
+}
+
+fn directories(variable: &str) -> Vec<PathBuf> {
+    if let Some(named) = std::env::var_os(variable)
+        .filter(|named| !named.is_empty())
+        .map(PathBuf::from)
+    {
+        // The variable may name the server's directory, which is sbin in some packages.
+        return vec![named.clone(), named.with_file_name("bin")];
+    }
+    // Debian keeps each version of PostgreSQL apart.
+    let versions = std::fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten();
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path)
+        .chain(versions.map(|one| one.path().join("bin")))
+        .collect()
+}
+
+pub(super) struct Running {
+    pub(super) child: Child,
+    messages: JoinHandle<String>,
+    code: &'static str,
+    who: String,
+}
+
+impl Running {
+    pub(super) fn failed(&self, why: impl std::fmt::Display) -> Failure {
+        Failure::new(Exit::WrongState, self.code, format!("{} {why}", self.who))
+    }
+
+    /// Waits for its end, and passes its warnings on. Call it only once.
+    pub(super) async fn ended(&mut self) -> Result<(), Failure> {
+        let status = self.child.wait().await.map_err(|why| self.failed(why))?;
+        let messages = (&mut self.messages).await.unwrap_or_default();
+        if !status.success() {
+            return Err(self.failed(format!("has failed ({status}): {messages}")));
+        }
+        if !messages.is_empty() {
+            say(&format!("warning: {}: {messages}", self.who));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_program_is_known_by_the_version_of_its_server() {
+        for (text, expected) in [
+            (
+                "pg_dump (PostgreSQL) 15.14 (Debian 15.14-0+deb12u1)",
+                "PostgreSQL [15]",
+            ),
+            ("pg_restore (PostgreSQL) 19beta1", "PostgreSQL [19]"),
+            (
+                "mysqldump  Ver 10.19 Distrib 10.11.19-MariaDB, for debian-linux-gnu",
+                "MariaDB [10, 11]",
+            ),
+            (
+                "mariadb-dump from 11.8.3-MariaDB, client 10.19 for debian-linux-gnu",
+                "MariaDB [11, 8]",
+            ),
+            (
+                "/opt/MariaDB/mysqldump  Ver 8.0.30 for Linux on x86_64",
+                "MySQL [8, 0]",
+            ),
+            (
+                "mysqldump  Ver 10.13 Distrib 5.7.44, for Linux (x86_64)",
+                "MySQL [5, 7]",
+            ),
+        ] {
+            let (product, version) = super::identify(text).unwrap();
+            assert_eq!(
+                format!("{product} {:?}", super::release(product, version)),
+                expected
+            );
+        }
+    }
+}
