@@ -18,4 +18,6 @@ pub(crate) struct Holds {
     pub(crate) waiter: Option<oneshot::Sender<()>>,
     /// The sagas' actions that are sent when the hold ends (N2). A run has at most one.
     pub(crate) actions: Vec<covenant_saga::Call>,
+    /// The calls whose answers wait for the end of the hold.
+    pub(crate) answers: Vec<oneshot::Sender<()>>,
 }

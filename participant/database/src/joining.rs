@@ -48,6 +48,8 @@ pub(crate) struct Memory {
 pub(crate) struct Joined {
     pub(crate) tables: Tables,
     pub(crate) former: Vec<Lineage>,
+    /// The former logs that have no branch here, because they are those of a restored site's original.
+    pub(crate) originals: Vec<Lineage>,
     pub(crate) identity: Lineage,
     pub(crate) start: Start,
     /// The branches whose proofs the inventory found.
@@ -104,17 +106,7 @@ pub(crate) async fn join(
     };
     outbound.try_send(greeting).expect("a new channel has room");
     let (mut inbound, answers_early) = coordinator.join(frames).await?;
-    let welcomed = tokio::time::timeout(CALL_TIMEOUT, coordinator.next(&mut inbound)).await;
-    let first = welcomed.map_err(|_| Error::Coordinator("it did not answer Hello".into()))??;
-    let welcome = first
-        .welcome
-        .as_ref()
-        .and_then(|welcome| frame::from_welcome(welcome).ok());
-    if welcome.is_none_or(|welcome| welcome.lineage != log.lineage) {
-        return Err(Error::Coordinator(
-            "its Welcome is invalid, or names another log".into(),
-        ));
-    }
+    let first = welcome(coordinator, &mut inbound, log.lineage).await?;
     // The name was retired after the inventory, so the losses are not final yet. The session would erase their evidence.
     if is_old_copy && log.acknowledged != coordinator.log().await?.acknowledged {
         return Err(Error::Coordinator(
@@ -128,21 +120,39 @@ pub(crate) async fn join(
     Error::unless_unchanged(compared.is_none_or(|then| {
         then.position <= start.position && then.marks.low_water <= start.marks.low_water
     }))?;
-    let instance = connection.instance().await?;
+    let parted = tables.logs_of_original(&mut connection).await?;
+    let (originals, former) = log.former.iter().partition(|one| parted.contains(one));
     Ok(Joined {
         tables,
-        former: log.former,
+        former,
+        originals,
+        instance: connection.instance().await?,
         identity: hello.lineage,
         start,
         proven,
         other_logs,
         connection,
-        instance,
         outbound,
         inbound,
         answers_early,
         first,
     })
+}
+
+/// Waits for the first frame, which must welcome the agent to this log.
+async fn welcome(
+    coordinator: &Coordinator,
+    inbound: &mut Streaming<JoinResponse>,
+    log: Lineage,
+) -> Result<JoinResponse, Error> {
+    let welcomed = tokio::time::timeout(CALL_TIMEOUT, coordinator.next(inbound)).await;
+    let first = welcomed.map_err(|_| Error::Coordinator("it did not answer Hello".into()))??;
+    match first.welcome.as_ref().map(frame::from_welcome) {
+        Some(Ok(welcome)) if welcome.lineage == log => Ok(first),
+        _ => Err(Error::Coordinator(
+            "its Welcome is invalid, or names another log".into(),
+        )),
+    }
 }
 
 /// A Hello, and what the inventory before it has seen.

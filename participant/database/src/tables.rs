@@ -232,6 +232,20 @@ impl Tables {
         connection.execute(&write).await
     }
 
+    /// The logs of the original, if the database was restored with a site (N9). No agent of theirs has joined it since.
+    pub(crate) async fn logs_of_original(self, connection: &mut Connection) -> Result<Vec<Lineage>, Error> {
+        let (prefix, tag) = (connection.prefix(), self.tag);
+        let rows = connection
+            .rows(&format!(
+                "SELECT log FROM {prefix}mark WHERE tag = '{tag}' AND incarnation = 0"
+            ))
+            .await?;
+        Ok(rows
+            .iter()
+            .filter_map(|row| u128::from_str_radix(&row[0], 16).ok().map(Lineage))
+            .collect())
+    }
+
     /// Whether any agent has a row. The table is empty only before the first start, and while a dump is being loaded.
     pub(crate) async fn has_any_row(connection: &mut Connection) -> Result<bool, Error> {
         let read = format!("SELECT 1 FROM {}mark LIMIT 1", connection.prefix());

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
 use crate::databases::{Stamper, State, word};
-use crate::driver::Driver;
+use crate::driver::{Driver, Handle};
 use crate::refusal;
 
 pub(crate) fn hold_broken(why: &str) -> Status {
@@ -34,6 +34,22 @@ fn refused(why: NoHold) -> Status {
         _ => {
             hold_broken("the coordinator has restarted, a standby has taken over, or another hold has begun")
         }
+    }
+}
+
+impl Handle {
+    /// N2: waits until no hold is in force. It comes before an answer on which the caller drops its own record, because a
+    /// backup could otherwise have that record neither in its log nor in its databases.
+    pub(crate) async fn outlast_hold(&self) -> Result<(), Status> {
+        let (waiter, ended) = oneshot::channel();
+        let wait = |driver: &mut Driver| {
+            driver.databases.holds.answers.push(waiter);
+            Ok(())
+        };
+        // The call has taken effect, so it must not get a refusal.
+        self.call(wait).await.map_err(|_| refusal::unanswered())?;
+        let _ = ended.await;
+        Ok(())
     }
 }
 
@@ -157,6 +173,7 @@ impl Driver {
         let holds = &mut self.databases.holds;
         if self.machine.hold().is_none() {
             holds.waiter = None;
+            holds.answers.clear();
             for call in std::mem::take(&mut holds.actions) {
                 self.call_step(call);
             }

@@ -166,7 +166,7 @@ async fn ask(
         Ok(Some(answer)) if answer.problem.is_empty() => return Ok(answer),
         Ok(Some(answer)) => format!("reports: {}", line(&answer.problem)),
         Ok(None) => "has lost its session".into(),
-        Err(_) => "did not answer in time".into(),
+        Err(_) => "did not answer in time; try again, or allow a longer hold".into(),
     };
     Err(hold_broken(&format!("the agent of {name} {why}")))
 }

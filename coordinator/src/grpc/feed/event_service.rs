@@ -103,7 +103,8 @@ impl EventService for EventApi {
         consumer_admin::check_ids("delivered", &request.get_ref().delivered, 0)?;
         consumer_admin::check_ids("put", &request.get_ref().put, 0)?;
         request.get_mut().put.iter_mut().try_for_each(prepare)?;
-        self.durably(request, update).await
+        let answer = self.durably(request, update).await?;
+        self.handle.outlast_hold().await.map(|()| answer)
     }
 
     async fn list_dead_letters(

@@ -75,6 +75,7 @@ impl ActionService for SagaApi {
             Ok(Prepared(Ask::Complete(key, answer), None))
         };
         self.ask(&id, false, prepare).await?;
+        self.handle.outlast_hold().await?;
         Ok(Response::new(CompleteActionResponse {}))
     }
 

@@ -291,6 +291,13 @@ pub(crate) async fn check_sees_all(connection: &mut Conn) -> Result<(), Error> {
             lacking.retain(|right| !(has(right) || *right == "EXECUTE" && schemas == "*" && has("SELECT")));
         }
     }
+    let hidden = "SELECT IF(VERSION() LIKE '%MariaDB%', 'SELECT ON mysql.proc', 'SHOW_ROUTINE ON *.*') \
+        FROM information_schema.routines WHERE routine_schema = DATABASE() AND routine_definition IS NULL LIMIT 1";
+    if let Some(right) = connection.query_first::<String, _>(hidden).await? {
+        return Err(Error::Statement(format!(
+            "{account} cannot read the routines of other users; run GRANT {right} TO {grantee}"
+        )));
+    }
     let (rights, on) = (lacking.join(", "), quoted(&database));
     let why = format!(
         "a dump by {account} could lack tables, triggers or routines; run GRANT {rights} ON {on}.* TO {grantee}"

@@ -102,7 +102,10 @@ impl Session<'_> {
         }
     }
 
-    pub(super) fn scanned(&mut self, scan: Scan) {
+    pub(super) fn scanned(&mut self, mut scan: Scan) {
+        // N9: MySQL lists the branches of an original on the same server. No operator may resolve them from here.
+        scan.prepared
+            .retain(|one| !matches!(one, Prepared::Branch(id) if self.originals.contains(&id.branch.log)));
         let (tables, now) = (self.work.tables, scan.now);
         let committed = match scan.overdue_proofs {
             Some(mut proofs) => {

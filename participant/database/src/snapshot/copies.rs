@@ -15,8 +15,10 @@ type Both<'a> = [&'a str; 2];
 const NO_ROWS: &str = "SELECT 1 WHERE 1 = 0";
 
 const SERVER: Both = [
-    "SELECT 'PostgreSQL', split_part(current_setting('server_version'), ' ', 1), current_database(), getdatabaseencoding()",
-    "SELECT IF(VERSION() LIKE '%MariaDB%', 'MariaDB', 'MySQL'), SUBSTRING_INDEX(VERSION(), '-', 1), DATABASE(), ''",
+    "SELECT 'PostgreSQL', split_part(current_setting('server_version'), ' ', 1), current_database(), getdatabaseencoding(), \
+     coalesce(to_json(d) ->> 'datlocale', to_json(d) ->> 'daticulocale', datcollate) FROM pg_database d WHERE datname = current_database()",
+    "SELECT IF(VERSION() LIKE '%MariaDB%', 'MariaDB', 'MySQL'), SUBSTRING_INDEX(VERSION(), '-', 1), DATABASE(), '', \
+     @@collation_database",
 ];
 
 const ROLES: &str = "SELECT DISTINCT pg_get_userbyid(refobjid) FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass \
@@ -26,6 +28,17 @@ const NOT_COVERED: Both = [
     "SELECT oid::regclass FROM pg_class WHERE relkind = 'f'",
     "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() AND engine <> 'InnoDB'",
 ];
+
+const SLOTS: &str = "SELECT slot_name FROM pg_replication_slots WHERE database = current_database()";
+
+const FLOATS: &str = "SELECT CONCAT(table_name, '.', column_name) FROM information_schema.columns \
+    WHERE table_schema = DATABASE() AND data_type = 'float' AND numeric_scale IS NULL";
+
+const VERSIONED: &str = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() \
+    AND table_type = 'SYSTEM VERSIONED'";
+
+const LAYOUT: &str = "SELECT CONCAT_WS(' ', table_name, partition_name, 'of', create_time) \
+    FROM information_schema.partitions WHERE table_schema = DATABASE()";
 
 const BARRIERS: &str =
     "SELECT oid::regclass FROM pg_class WHERE relname = 'covenant_barrier_id' AND relkind = 'r'";
@@ -52,6 +65,8 @@ pub struct Server {
     pub database: String,
     /// In PostgreSQL, the database's encoding.
     pub encoding: String,
+    /// The database's default collation.
+    pub collation: String,
 }
 
 /// What a restore must know about a database's content.
@@ -63,6 +78,12 @@ pub struct Contents {
     pub barriers: Vec<String>,
     /// The tables that no snapshot covers.
     pub tables_outside: Vec<String>,
+    /// PostgreSQL's logical replication slots, which no dump has.
+    pub slots: Vec<String>,
+    /// The columns whose values MySQL and MariaDB round when they print them.
+    pub rounded_columns: Vec<String>,
+    /// MariaDB's system-versioned tables, if the dump lacks their history.
+    pub without_history: Vec<String>,
 }
 
 impl Reader {
@@ -77,13 +98,14 @@ impl Reader {
 
     /// Describes the server.
     pub async fn server(&mut self) -> Result<Server, Error> {
-        let [product, version, database, encoding] =
+        let [product, version, database, encoding, collation] =
             self.values(SERVER).await?.try_into().unwrap_or_default();
         Ok(Server {
             product,
             version,
             database,
             encoding,
+            collation,
         })
     }
 
@@ -107,6 +129,9 @@ impl Reader {
             roles: self.values([ROLES, NO_ROWS]).await?,
             barriers,
             tables_outside: self.values(NOT_COVERED).await?,
+            slots: self.values([SLOTS, NO_ROWS]).await?,
+            rounded_columns: self.values([NO_ROWS, FLOATS]).await?,
+            without_history: self.values([NO_ROWS, VERSIONED]).await?,
         })
     }
 
@@ -119,6 +144,22 @@ impl Reader {
     /// Fails if the snapshot has lost a table's rows. Call it once `pg_dump` has locked the tables.
     pub async fn check_tables(&mut self) -> Result<(), Error> {
         self.check_none_replaced(REPLACED).await
+    }
+
+    /// Lists the tables and partitions of MySQL or MariaDB, each with the time of its creation. Their dumps lock nothing,
+    /// and do not notice a table that is swapped with another, or a partition that is dropped.
+    pub async fn layout(&mut self) -> Result<Vec<String>, Error> {
+        self.values([NO_ROWS, LAYOUT]).await
+    }
+
+    /// The longest statement that MySQL or MariaDB takes, in bytes.
+    pub async fn max_statement(&mut self) -> Result<Option<usize>, Error> {
+        Ok(self
+            .values([NO_ROWS, "SELECT @@max_allowed_packet"])
+            .await?
+            .concat()
+            .parse()
+            .ok())
     }
 
     /// Names a table, a view or a routine of the database, unless it is empty.

@@ -95,7 +95,7 @@ impl Reader {
         self.check_none_replaced(&read).await.map(|()| rows)
     }
 
-    /// Fails if this query lists a table. MySQL and MariaDB refuse to read such a table themselves.
+    /// Fails if this query lists a table. MySQL and MariaDB refuse to read a truncated or rebuilt one themselves.
     pub(super) async fn check_none_replaced(&mut self, list: &str) -> Result<(), Error> {
         if let Connection::MySql(_) = self.connection {
             return Ok(());

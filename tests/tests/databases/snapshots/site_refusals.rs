@@ -18,15 +18,10 @@ fn stand_in(directory: &Path, name: &str, script: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_backup_that_fails_or_is_killed_cannot_be_taken_for_a_whole_one() -> Result<()> {
+async fn a_backup_that_would_lack_something_fails_and_leaves_nothing() -> Result<()> {
     let (site, programs, folder) = (bank(Setup::default()).await?, scratch()?, scratch()?);
     let (programs, path) = (programs.path(), folder.path().join("b"));
     let with = |variable| backup(&site, &path).env(variable, programs).dir(programs);
-    let left = || {
-        Ok::<_, std::io::Error>(Vec::from_iter(
-            folder.path().read_dir()?.flatten().map(|one| one.path()),
-        ))
-    };
     with("MYSQL_BINDIR")
         .exits(6)
         .await?
@@ -44,7 +39,13 @@ async fn a_backup_that_fails_or_is_killed_cannot_be_taken_for_a_whole_one() -> R
         .arg("--database")
         .arg(site.orders.named_url());
     only_orders.exits(2).await?.says(&["\"stock\" has no URL"])?;
+    let days = "CREATE TABLE day (n int) PARTITION BY LIST (n) (PARTITION a VALUES IN (1), PARTITION b VALUES IN (2))";
+    site.stock.run(days).await?;
     for (script, said) in [
+        (
+            r#"$REAL "$@"; mariadb $1 $2 $3 $4 $5 stock -e 'ALTER TABLE day DROP PARTITION a'"#,
+            "\"day a of",
+        ),
         (r#"$REAL "$@"; echo 'disk error' >&2; exit 2"#, "disk error"),
         (
             r#"echo "$@" >arguments; $REAL --no-defaults --no-data $(shift; echo "$@")"#,
@@ -72,9 +73,28 @@ async fn a_backup_that_fails_or_is_killed_cannot_be_taken_for_a_whole_one() -> R
         .exits(1)
         .await?
         .says(&["GRANT TRIGGER ON `stock`.*"])?;
-    site.stock.admin("GRANT TRIGGER ON stock.* TO app").await?;
-    assert_eq!(left()?.len(), 0);
+    site.stock
+        .admin("GRANT TRIGGER ON stock.* TO app; CREATE PROCEDURE p() SELECT 1")
+        .await?;
+    backup(&site, &path)
+        .exits(1)
+        .await?
+        .says(&["GRANT SELECT ON mysql.proc"])?;
+    site.stock.admin("GRANT SELECT ON mysql.proc TO app").await?;
+    assert_eq!(folder.path().read_dir()?.count(), 0);
+    Ok(())
+}
 
+#[tokio::test]
+async fn a_backup_that_is_killed_cannot_be_taken_for_a_whole_one() -> Result<()> {
+    let (site, programs, folder) = (bank(Setup::default()).await?, scratch()?, scratch()?);
+    let (programs, path) = (programs.path(), folder.path().join("b"));
+    let with = |variable| backup(&site, &path).env(variable, programs).dir(programs);
+    let left = || {
+        Ok::<_, std::io::Error>(Vec::from_iter(
+            folder.path().read_dir()?.flatten().map(|one| one.path()),
+        ))
+    };
     // This one waits until the command has ended.
     stand_in(programs, "pg_dump", r#"$REAL "$@"; read -r line"#)?;
     for is_killed in [false, true] {
@@ -114,14 +134,20 @@ async fn a_backup_that_fails_or_is_killed_cannot_be_taken_for_a_whole_one() -> R
     backup(&site, &path).exits(6).await?.says(&["never overwrites"])
 }
 
-#[tokio::test]
-async fn a_restore_checks_everything_before_it_writes() -> Result<()> {
-    let site = bank(Setup::default()).await?;
+/// Adds a role, a trigger that names its database, and a table with a history.
+async fn add_objects(site: &Databases) -> Result<()> {
     site.orders
         .admin("CREATE ROLE auditor; GRANT SELECT ON account TO auditor")
         .await?;
     let trigger = "CREATE TRIGGER noted AFTER UPDATE ON account FOR EACH ROW INSERT INTO stock.transfer VALUES ('a\r\n😀')";
     site.stock.run(trigger).await?;
+    site.stock.run("CREATE TABLE price (n int) WITH SYSTEM VERSIONING; INSERT INTO price VALUES (1); UPDATE price SET n = 2").await
+}
+
+#[tokio::test]
+async fn a_restore_checks_everything_before_it_writes() -> Result<()> {
+    let site = bank(Setup::default()).await?;
+    add_objects(&site).await?;
     let (path, (orders, stock)) = (site.directory().join("b"), Setup::default().servers().await?);
     backup(&site, &path).exits(0).await?;
     let data = path.with_extension("data");
@@ -180,6 +206,28 @@ async fn a_restore_checks_everything_before_it_writes() -> Result<()> {
         .await?
         .says(&["DATA_DIRECTORY"])?;
     stock.run("UPDATE account SET balance = 1 WHERE id = 0").await?;
+    assert_eq!(
+        stock
+            .number("SELECT count(*) FROM price FOR SYSTEM_TIME ALL")
+            .await?,
+        2
+    );
     assert_eq!(stock.rows("SELECT name FROM transfer").await?, [["a\r\n😀"]]);
     Ok(())
+}
+
+#[tokio::test]
+async fn a_database_whose_agent_has_been_away_since_the_start_is_not_left_out() -> Result<()> {
+    let mut site = bank(Setup {
+        separate_agents: true,
+        ..Setup::default()
+    })
+    .await?;
+    prepared(&site).await?.execute().await?.is("COMMITTED")?;
+    site.agents = Some(site.agent_command(&[&site.orders]).spawn()?);
+    site.coordinator.kill_and_restart().await?;
+    let only_orders = backup(&site, &site.directory().join("b"))
+        .arg("--database")
+        .arg(site.orders.named_url());
+    only_orders.exits(4).await?.says(&["stock is not connected"])
 }

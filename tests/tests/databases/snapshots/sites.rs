@@ -19,6 +19,9 @@ struct Steps(&'static str);
 
 impl postgres::Handler for Steps {
     async fn act(&self, tx: &tokio_postgres::Client, action: &Action) -> Result<Answer, Failure> {
+        if action.operation == "accept" {
+            return Ok(Answer::Accepted);
+        }
         if action.operation == self.0 {
             return Err(Failure::TryAgain("not yet".into()));
         }
@@ -76,7 +79,8 @@ async fn basic_backups_under_load_are_whole_sites_on_new_servers() -> Result<()>
     );
     let (_, definition) = sagas.get("s", WAIT_LIMIT).await?;
     tasks.spawn(async move {
-        for number in 0.. {
+        // One page lists them all.
+        for number in 0..999 {
             let request = v1::StartSagaRequest {
                 saga_id: format!("s{number}"),
                 created: Some(std::time::SystemTime::now().into()),
@@ -159,17 +163,47 @@ async fn check_sagas(copy: &Databases) -> Result<usize> {
 }
 
 #[tokio::test]
-async fn n2_an_action_is_not_sent_during_a_hold() -> Result<()> {
+async fn n2_no_work_passes_between_the_log_and_a_database_during_a_hold() -> Result<()> {
     let site = bank(Setup::default()).await?;
     let (_service, holder) = (serve_steps(&site, "").await?, holder(site.client()));
     start_saga(&site, "--id before --wait", SAGA).await?;
+    start_saga(&site, "--id slow", &SAGA.replace("text: first", "text: accept")).await?;
+    eventually(async || site.exits(0, "saga get slow").await?.prints(&["ACCEPTED"])).await?;
     let hold = holder
         .operators
         .hold_commits(&holder.request(vec![ORDERS.into()]), WAIT_LIMIT)
         .await?;
-    start_saga(&site, "--id during --wait", SAGA).await?;
+    let letters = v1::UpdateDeadLettersRequest {
+        consumer: "outbox".into(),
+        ..Default::default()
+    };
+    let complete = program("curl --silent --fail-with-body -X PUT --json").arg(r#"{"outcome": "DONE"}"#);
+    let (complete, feed) = (
+        complete.arg(format!("{}/v1/actions/slow/1/do", site.coordinator.url())),
+        site.client().feed(),
+    );
+    tokio::select! {
+        ended = start_saga(&site, "--id during --wait", SAGA) => ended?,
+        stored = feed.update_dead_letters(&letters, WAIT_LIMIT) => stored?,
+        completed = complete.exits(0) => drop(completed?),
+    }
     let released = holder.operators.release_commits(&hold.hold_id, WAIT_LIMIT).await;
     contains(&format!("{released:?}"), &["its time ran out"])
+}
+
+/// Leaves a commit that the databases have and the ledger lacks. Returns the ledger, which has died.
+async fn commit_without_ledger(site: &mut Databases) -> Result<Server> {
+    let mut ledger = site.ledger.take().context("no ledger")?;
+    let mut unfinished = prepared(site).await?;
+    unfinished.operations.push(crate::operators::alice_pays(100));
+    ledger.kill()?;
+    ledger.respawn_as(&ledger.launch().plain().crash_at("p.decision.received"))?;
+    ledger.wait_ready().await?;
+    tokio::select! {
+        died = ledger.died_at("p.decision.received") => died?,
+        outcome = unfinished.execute() => bail!("{outcome:?}"),
+    }
+    Ok(ledger)
 }
 
 #[tokio::test]
@@ -185,7 +219,7 @@ async fn n9_a_restore_names_what_lies_outside_and_only_sagas_inside_go_on() -> R
     })
     .await?;
     site.stock
-        .run("CREATE TABLE note (n int) ENGINE = MyISAM")
+        .run("CREATE TABLE note (n float) ENGINE = MyISAM")
         .await?;
     let _service = serve_steps(&site, "second").await?;
     start_saga(&site, "--id inside", SAGA).await?;
@@ -208,18 +242,8 @@ async fn n9_a_restore_names_what_lies_outside_and_only_sagas_inside_go_on() -> R
         .await?
         .next()
         .await?;
-    // The databases have this commit, and the ledger does not.
-    let mut ledger = site.ledger.take().context("no ledger")?;
-    let mut unfinished = prepared(&site).await?;
-    unfinished.operations.push(crate::operators::alice_pays(100));
-    ledger.kill()?;
-    ledger.respawn_as(&ledger.launch().plain().crash_at("p.decision.received"))?;
-    ledger.wait_ready().await?;
+    let mut ledger = commit_without_ledger(&mut site).await?;
     let path = directory.path().join("b");
-    tokio::select! {
-        died = ledger.died_at("p.decision.received") => died?,
-        outcome = unfinished.execute() => bail!("{outcome:?}"),
-    }
     backup(&site, &path)
         .exits(0)
         .await?
@@ -231,7 +255,7 @@ async fn n9_a_restore_names_what_lies_outside_and_only_sagas_inside_go_on() -> R
         report.has("stuck_sagas=1")?;
         assert_eq!(
             report.column("outside", "name")?,
-            [LEDGER_A, "payments", "mail", "stock: note"]
+            [LEDGER_A, "payments", "mail", "stock: note", "stock: note.n"]
         );
     }
     let _service = serve_steps(&copy, "").await?;
@@ -296,6 +320,7 @@ async fn n9_a_copy_on_the_same_servers_cannot_be_mixed_up_with_its_original() ->
         .exits(0)
         .await?;
     copy.exits(0, "status").await?;
+    assert_eq!(copy.json(0, "branch list").await?.list("branches")?.len(), 0);
     pending.execute().await?.is("COMMITTED")?;
     site.nothing_prepared().await?;
     site.exits(0, "reconcile").await?;

@@ -210,13 +210,17 @@ fn failed(status: Status) -> Failure {
 pub(super) fn unwritable(path: &Path, error: &io::Error) -> Failure {
     use io::ErrorKind as Kind;
     let exit = match error.kind() {
-        Kind::AlreadyExists | Kind::StorageFull | Kind::QuotaExceeded => Exit::WrongState,
+        Kind::AlreadyExists | Kind::DirectoryNotEmpty | Kind::StorageFull | Kind::QuotaExceeded => {
+            Exit::WrongState
+        }
         Kind::PermissionDenied | Kind::ReadOnlyFilesystem => Exit::NotAllowed,
         Kind::NotFound | Kind::NotADirectory | Kind::InvalidFilename => Exit::Usage,
         _ => Exit::Internal,
     };
     let why = match error.kind() {
-        Kind::AlreadyExists => "it exists already, and a backup never overwrites; name a new file".to_owned(),
+        Kind::AlreadyExists | Kind::DirectoryNotEmpty => {
+            "it exists already, and a backup never overwrites; name a new file".to_owned()
+        }
         Kind::NotFound => "its directory does not exist; create it, or name another one".to_owned(),
         _ => format!("{error}; name a new file in a writable directory with enough free space"),
     };

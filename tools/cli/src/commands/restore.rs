@@ -147,6 +147,11 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<Exit, Failure> {
         );
         return Err(Failure::usage("BACKUP_FILE", why));
     }
+    if args.from.with_file_name(super::site::MANIFEST).exists() {
+        say(
+            "warning: this file seems to be part of a site's backup; to restore the databases too, give its directory",
+        );
+    }
     let backup = check(&args.from)?;
     let mut summary = Summary::of(&args.from, &backup);
     let Some(directory) = args.data_dir.filter(|_| !args.dry_run) else {

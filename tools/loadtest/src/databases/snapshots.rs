@@ -126,7 +126,11 @@ async fn read(reading: Reading, endpoint: &str, urls: &[String; 2], time: Durati
         holds += 1;
         if reading == Reading::Frozen {
             let request = holder.request(DATABASES.map(String::from).into());
-            holder.operators.hold_commits(&request, READ_TIMEOUT).await?;
+            match holder.operators.hold_commits(&request, READ_TIMEOUT).await {
+                // On a busy machine, its time can run out before it is answered. That delays commits just as long.
+                Err(covenant_client::Error::Refused(why)) if why.reason == "HOLD_BROKEN" => {}
+                held => drop(held?),
+            }
         } else if let sum @ (..=-1 | 1..) = add_up(&holder, urls).await? {
             return Err(Failure::new(
                 Exit::Negative,

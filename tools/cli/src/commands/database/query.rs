@@ -23,8 +23,8 @@ const MAX_SQL_BYTES: usize = 1 << 20;
 Each transaction of the coordinator is in all the results or in none. Commits wait while the snapshots are opened,
 but not while the queries run. With TLS, the command needs the role operator.
 
-Values are text as the database prints it, also in JSON, so that no digit is lost. Nothing is printed unless all
-queries succeed. See docs/guides/snapshots.md.
+Values are text as the database prints it, also in JSON. Nothing is printed unless all queries succeed.
+See docs/guides/snapshots.md.
 
 Exit codes:
   0   the results were printed

@@ -12,10 +12,11 @@ use covenant_agent::xa::RESOURCE_SERVER;
 use covenant_database::snapshot::Holder;
 use covenant_kit::temp_dir::{COPY_PREFIX, claim_copy};
 use covenant_proto::v1::Stamp;
+use covenant_rules::Lineage;
 use futures_util::future::{join_all, try_join_all};
 
 use super::dump::{Source, create};
-use super::manifest::{self, Manifest, Stored};
+use super::manifest::{self, Dumped, Manifest, Stored};
 use crate::args::{READ_TIMEOUT, talking_to};
 use crate::commands::backup_file::{NewFile, begin_download, folder_of_new, mebibytes, unwritable};
 use crate::commands::database::Databases;
@@ -70,14 +71,10 @@ pub(crate) async fn back_up(
     std::fs::rename(&directory, to).map_err(failed)?;
     directory.disable_cleanup(true);
     force(folder)?;
-    for one in manifest
-        .databases
-        .iter()
-        .filter(|one| !one.contents.tables_outside.is_empty())
-    {
+    for one in manifest.databases.iter().flat_map(Dumped::outside) {
         say(&format!(
-            "warning: {}: no snapshot covers the tables {:?}",
-            one.name, one.contents.tables_outside
+            "warning: {} {:?}: {}",
+            one.kind, one.name, one.consequence
         ));
     }
     output.one(&manifest, |wide| vec![manifest.table(wide)])?;
@@ -89,6 +86,25 @@ async fn check_none_left_out(holder: &Holder, databases: &Databases) -> Result<(
     for known in holder.operators.list_databases(READ_TIMEOUT).await? {
         if known.server != RESOURCE_SERVER {
             databases.get(&known.name)?;
+        }
+    }
+    let mut next = Some(String::new());
+    while let Some(token) = next {
+        let page = holder.operators.participants(1_000, &token, READ_TIMEOUT).await?;
+        next = Some(page.next_page_token).filter(|token| !token.is_empty());
+        // The log does not say which participants are databases. Only an agent's report since the last start does.
+        for one in page
+            .participants
+            .iter()
+            .filter(|one| !one.joined && one.round_trip.is_none())
+        {
+            let (name, holder) = (&one.name, one.lineage.map(covenant_codec::ids::from_lineage));
+            if !matches!(holder, Some(Lineage::NOBODY | Lineage::RESOURCE)) && databases.get(name).is_err() {
+                let why = format!(
+                    "{name} is not connected, and may be a database that the backup would lack; start it, or run `covenant participant retire`"
+                );
+                return Err(Failure::new(Exit::NeverSent, "DATABASE_UNAVAILABLE", why));
+            }
         }
     }
     let why = "no database is named; give each as NAME=URL, or leave out --site to back up only the log";

@@ -3,6 +3,7 @@
 //! PostgreSQL hands its snapshot to `pg_dump` after the hold. The other programs open their own, so the hold waits for
 //! them, and their output must have the stamp.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -16,7 +17,7 @@ use tokio::io::AsyncReadExt;
 use super::manifest::{Dumped, Sum};
 use super::programs::{Job, MARIADB, POSTGRES, Program, Running, release};
 use crate::commands::backup_file::unwritable;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::holds::failed;
 use crate::output::say;
 
@@ -37,6 +38,8 @@ pub(super) struct Source<'a> {
     reader: Reader,
     server: Server,
     program: Program,
+    /// The tables before the hold.
+    layout: Vec<String>,
 }
 
 /// A snapshot that is open, with its stamp.
@@ -75,11 +78,16 @@ impl<'a> Source<'a> {
             ));
         }
         Ok(Self {
+            layout: reader.layout().await.map_err(failed)?,
             database,
             reader,
             server,
             program,
         })
+    }
+
+    fn dumps_history(&self) -> bool {
+        self.server.product == MARIADB && release(MARIADB, &self.server.version) >= vec![10, 11]
     }
 
     fn start(&self, options: &str) -> Result<Running, Failure> {
@@ -93,11 +101,11 @@ impl<'a> Source<'a> {
         if let Some(id) = self.reader.export().await.map_err(failed)? {
             return Ok(Opened::Exported(stamp, id));
         }
-        // To read its GTIDs, MySQL's program would lock the whole server.
-        let more = if self.server.product == MARIADB {
-            ""
-        } else {
-            "--set-gtid-purged=OFF"
+        let more = match &*self.server.product {
+            _ if self.dumps_history() => "--dump-history",
+            MARIADB => "",
+            // To read its GTIDs, MySQL's program would lock the whole server.
+            _ => "--set-gtid-purged=OFF",
         };
         let (mut running, mut output) = (self.start(&format!("{MYSQL_DUMP} {more}"))?, Vec::new());
         while memmem::find(&output, FIRST_TABLE).is_none() {
@@ -131,10 +139,9 @@ impl<'a> Source<'a> {
                 (stamp, running, output)
             }
         };
-        let (name, contents) = (
-            self.reader.name().to_owned(),
-            self.reader.contents().await.map_err(failed)?,
-        );
+        let name = self.reader.name().to_owned();
+        let mut contents = self.reader.contents().await.map_err(failed)?;
+        contents.without_history.retain(|_| !self.dumps_history());
         self.reader.close().await;
         let plain = name.replace(|one: char| !one.is_ascii_alphanumeric(), "-");
         let file = format!("{number}-{plain}.{}", if is_text { "sql" } else { "dump" });
@@ -160,6 +167,9 @@ impl<'a> Source<'a> {
                 "has dumped another server or another moment; give the address of the primary server",
             ));
         }
+        if is_text {
+            check_layout(&name, self.database, &self.layout).await?;
+        }
         Ok(Dumped {
             name,
             stored: sum.of(file),
@@ -169,6 +179,17 @@ impl<'a> Source<'a> {
             contents,
         })
     }
+}
+
+/// It uses a new connection, because a server closes one that is idle for the hours of a dump.
+async fn check_layout(name: &str, database: &Database, before: &[String]) -> Result<(), Failure> {
+    let mut reader = Reader::connect(name, database).await.map_err(failed)?;
+    let now = BTreeSet::from_iter(reader.layout().await.map_err(failed)?);
+    reader.close().await;
+    before.iter().find(|one| !now.contains(*one)).map_or(Ok(()), |changed| {
+let why = format!("{name}: the table or partition {changed:?} was altered, replaced or dropped during the dump; try again");
+Err(Failure::new(Exit::WrongState, "BACKUP_FAILED", why))
+})
 }
 
 /// Creates a file that only its owner can read.

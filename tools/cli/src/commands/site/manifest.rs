@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use crate::commands::backup_file::mebibytes;
 use crate::exit::{Exit, Failure};
 
-pub(super) const NAME: &str = "manifest.json";
+pub(crate) const NAME: &str = "manifest.json";
 
 pub(super) const FORMAT: u64 = 1;
 
@@ -50,6 +50,50 @@ pub(super) struct Dumped {
     pub(super) stamp: String,
     #[serde(flatten)]
     pub(super) contents: Contents,
+}
+
+/// Something that a restore does not take back to the backup's moment.
+#[derive(Serialize)]
+pub(super) struct Outside {
+    pub(super) kind: &'static str,
+    pub(super) name: String,
+    pub(super) consequence: &'static str,
+}
+
+impl Dumped {
+    /// What the database's own programs cannot copy exactly.
+    pub(super) fn outside(&self) -> impl Iterator<Item = Outside> {
+        let all = &self.contents;
+        let kinds = [
+            (
+                "table",
+                &all.tables_outside,
+                "no snapshot covers it, so its rows are not of the backup's moment",
+            ),
+            (
+                "slot",
+                &all.slots,
+                "the backup lacks it, and the events that its reader has not read",
+            ),
+            (
+                "column",
+                &all.rounded_columns,
+                "the dump rounds a FLOAT to six digits; DOUBLE and DECIMAL are exact",
+            ),
+            (
+                "history",
+                &all.without_history,
+                "before MariaDB 10.11, a dump has only the table's current rows",
+            ),
+        ];
+        kinds.into_iter().flat_map(move |(kind, names, consequence)| {
+            names.iter().map(move |name| Outside {
+                kind,
+                name: format!("{}: {name}", self.name),
+                consequence,
+            })
+        })
+    }
 }
 
 /// The size and the checksum of a file's bytes so far.

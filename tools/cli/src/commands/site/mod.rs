@@ -5,7 +5,9 @@ mod dump;
 mod manifest;
 mod programs;
 mod restore;
+mod script;
 mod target;
 
 pub(super) use backup::back_up;
+pub(super) use manifest::NAME as MANIFEST;
 pub(super) use restore::restore;

@@ -156,7 +156,8 @@ fn directories(variable: &str) -> Vec<PathBuf> {
         .map(PathBuf::from)
     {
         // The variable may name the server's directory, which is sbin in some packages.
-        return vec![named.clone(), named.with_file_name("bin")];
+        let beside = named.ends_with("sbin").then(|| named.with_file_name("bin"));
+        return [named].into_iter().chain(beside).collect();
     }
     // Debian keeps each version of PostgreSQL apart.
     let versions = std::fs::read_dir("/usr/lib/postgresql")

@@ -12,7 +12,7 @@ use covenant_kit::temp_dir;
 use covenant_rules::{Lineage, Name};
 use serde::Serialize;
 
-use super::manifest::{Manifest, damaged};
+use super::manifest::{Dumped, Manifest, Outside, damaged};
 use super::target::{Target, unsuitable};
 use crate::commands::backup_file::{AuditArgs, check, mebibytes};
 use crate::commands::database::Databases;
@@ -32,14 +32,6 @@ struct Report<'a> {
     outside: Vec<Outside>,
 }
 
-/// Something that the restore does not take back to the backup's moment.
-#[derive(Serialize)]
-struct Outside {
-    kind: &'static str,
-    name: String,
-    consequence: &'static str,
-}
-
 /// Without a data directory, it is a dry run that checks only the backup.
 pub(crate) async fn restore(
     from: &Path,
@@ -53,7 +45,8 @@ pub(crate) async fn restore(
     data_dir.map(Restore::check_place).transpose()?;
     let (mut targets, mut identities) = (Vec::<(Name, Target)>::new(), BTreeMap::new());
     for dumped in &manifest.databases {
-        let name = Name::new(&dumped.name).map_err(|why| damaged(from, why))?;
+        let name = Name::new(&dumped.name)
+            .map_err(|why| damaged(from, format!("a database's name in the manifest: {why}")))?;
         let identity = identities.entry(name.clone()).or_insert(Lineage::NOBODY);
         if data_dir.is_some() || !urls.is_empty() {
             let target = Target::check(from, dumped, databases.get(&dumped.name)?).await?;
@@ -152,18 +145,7 @@ fn outside(manifest: &Manifest, site: &Site) -> Vec<Outside> {
         site.consumers.clone(),
         "its position goes back, and it may have delivered events that are now undone",
     );
-    for one in &manifest.databases {
-        let tables = one
-            .contents
-            .tables_outside
-            .iter()
-            .map(|table| format!("{}: {table}", one.name));
-        add(
-            "table",
-            tables.collect(),
-            "no snapshot covers it, so its rows are not of the backup's moment",
-        );
-    }
+    outside.extend(manifest.databases.iter().flat_map(Dumped::outside));
     outside
 }
 

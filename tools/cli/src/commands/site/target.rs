@@ -1,7 +1,7 @@
 //! Checks that a dump can be loaded into a database without harm, and loads it.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use covenant_database::Database;
@@ -72,17 +72,19 @@ impl<'a> Target<'a> {
                 &format!("the server lacks the roles {missing:?}; create them"),
             ));
         }
-        let original = &dumped.server.database;
-        if server.product != POSTGRES
-            && *original != server.database
-            && let Some(line) = line_naming(&path, original).map_err(|error| unreadable(&path, &error))?
-        {
-            let why = format!(
-                "line {line} of {} names the database {original:?}, so the copy could change the original; restore it \
-                 under that name on another server",
-                path.display()
-            );
-            return Err(unsuitable(name, &why));
+        if let Some(max_bytes) = reader.max_statement().await.map_err(failed)? {
+            let original = Some(&*dumped.server.database).filter(|original| *original != server.database);
+            let found = File::open(&path).and_then(|file| super::script::obstacle(file, max_bytes, original));
+            if let Some(why) = found.map_err(|error| unreadable(&path, &error))? {
+                return Err(unsuitable(name, &why));
+            }
+        }
+        // The same collation may have another name on another system.
+        if server.collation != dumped.server.collation {
+            let (now, then) = (&server.collation, &dumped.server.collation);
+            say(&format!(
+                "warning: {name}: the database has the collation {now}, and the original had {then}"
+            ));
         }
         let seed = uuid::Uuid::new_v4().as_u128();
         let target = Self {
@@ -176,28 +178,4 @@ fn check_server(then: &Server, now: &Server, program: &Program) -> Result<(), St
             now.encoding, then.encoding
         )),
     }
-}
-
-/// Finds a definition in a dump of MySQL or MariaDB, such as a trigger's, that may refer to this database by its name.
-fn line_naming(path: &Path, database: &str) -> io::Result<Option<usize>> {
-    let (database, mut is_data) = (database.to_lowercase(), false);
-    for (line, number) in BufReader::new(File::open(path)?).split(b'\n').zip(1..) {
-        let line = line?;
-        if line.starts_with(b"/*!40000 ALTER TABLE ") {
-            is_data = line.ends_with(b" DISABLE KEYS */;");
-        } else if !is_data && !line.starts_with(b"-- ") {
-            let text = String::from_utf8_lossy(&line)
-                .to_lowercase()
-                .replace(['`', '"'], "");
-            let is_qualifier = |(at, _)| {
-                let (before, after) = (&text[..at], &text[at + database.len()..]);
-                !before.ends_with(|one: char| one.is_alphanumeric() || one == '_')
-                    && after.trim_start().starts_with('.')
-            };
-            if text.starts_with("alter database ") || text.match_indices(&database).any(is_qualifier) {
-                return Ok(Some(number));
-            }
-        }
-    }
-    Ok(None)
 }
