@@ -100,6 +100,7 @@ async fn basic_backups_under_load_are_whole_sites_on_new_servers() -> Result<()>
         backups.push((path, answered));
     }
     tasks.try_join_next().transpose()?.transpose()?;
+    site.exits(0, "status").await?;
     drop((load, tasks));
     for (path, answered) in backups {
         let (copy, report) = restored(&path, Setup::default().servers().await?).await?;
@@ -110,7 +111,7 @@ async fn basic_backups_under_load_are_whole_sites_on_new_servers() -> Result<()>
         copy.exits(0, "reconcile").await?;
         eprintln!("{}: {transfers} transfers and {sagas} sagas", path.display());
     }
-    site.exits(0, "status").await.map(drop)
+    Ok(())
 }
 
 /// Checks the sums, the feed and the keys, and returns the number of restored transfers.
