@@ -48,7 +48,7 @@ async fn no_route_admits_a_role_or_a_name_that_its_rpc_refuses() -> Result<()> {
             }
         }
     }
-    assert_eq!(routes, 20);
+    assert_eq!(routes, 22);
 
     names_and_credentials([0, 1, 2].map(|at| Curl(cluster.coordinator.url(), &holders[at].1))).await?;
     cluster.ends_with(2).await
