@@ -117,7 +117,7 @@ async fn the_agents_tables_of_format_1_keep_their_keys_and_take_new_branches() -
 #[tokio::test]
 async fn a_branch_with_a_released_xa_id_is_recognised_on_both_servers() -> Result<()> {
     let of = |release| read_to_string(repository().join(format!("tests/fixtures/{release}.branch")));
-    let fixture = of("966b1b95")? + &of("656b1a42")?;
+    let fixture = of("966b1b95")? + &of("656b1a42")? + &of("c4536543")?;
     let lines = || fixture.lines().filter(|line| !line.starts_with('#'));
     // Every library tests these vectors.
     let vectors = read_to_string(repository().join("proto/agent/vectors.txt"))?;

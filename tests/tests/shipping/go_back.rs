@@ -1,4 +1,4 @@
-//! Replaces one server at a time under load, as the runbook says for upgrading and going back.
+//! Replaces one server at a time under load, as the manual says for upgrading and going back.
 //!
 //! `tests/go-back` names the older command in `OLD_COVENANT`. In the short form both versions are this one.
 

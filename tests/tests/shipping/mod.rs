@@ -12,7 +12,9 @@ mod released;
 mod released_losses;
 mod released_program;
 mod released_questions;
+mod released_resources;
 mod released_services;
+mod released_sites;
 mod shop;
 
 use covenant_tests::prelude::*;

@@ -14,7 +14,12 @@ use super::released::{clock_after, unpack};
 const FIXTURE: &str = "656b1a42";
 
 /// Starts one of the fixture's coordinators, with the agents of these databases.
-async fn start(fixture: &Path, name: &str, hours: i64, databases: &[Database]) -> Result<(Server, Clock)> {
+pub(super) async fn start(
+    fixture: &Path,
+    name: &str,
+    hours: i64,
+    databases: &[Database],
+) -> Result<(Server, Clock)> {
     let launch = Launch::coordinator(&fixture.join(name))?;
     let launch = databases.iter().fold(launch, Launch::with_database);
     let (clock, _) = clock_after(fixture, hours)?;
@@ -34,15 +39,36 @@ async fn start(fixture: &Path, name: &str, hours: i64, databases: &[Database]) -
 async fn load(fixture: &Path, name: &str) -> Result<[Database; 2]> {
     let orders = Database::postgres(ORDERS, &[]).await?;
     let stock = orders.another(STOCK).await?;
-    for database in [&orders, &stock] {
+    load_into([orders, stock], fixture, name).await
+}
+
+pub(super) async fn load_into(databases: [Database; 2], fixture: &Path, name: &str) -> Result<[Database; 2]> {
+    for database in &databases {
         let dump = read_to_string(fixture.join(format!("{name}-{}.sql", database.name)))?;
         database.session().await?.run(&dump).await?;
     }
-    Ok([orders, stock])
+    Ok(databases)
+}
+
+/// Runs the example's order with this key, and checks its exit code.
+pub(super) async fn order(
+    coordinator: &Server,
+    [orders, stock]: &[Database; 2],
+    key: &str,
+    code: i32,
+) -> Result<Ran> {
+    let example = read_to_string(repository().join("examples/python/order.py"))?;
+    Cmd::new(python().await?)
+        .args(["-c", &example.replace("order-17", key)])
+        .env("COVENANT_ENDPOINT", coordinator.url())
+        .env("ORDERS_URL", orders.url())
+        .env("STOCK_URL", stock.url())
+        .exits(code)
+        .await
 }
 
 /// Checks that it lists what the release listed. A line may have more columns at its end.
-async fn lists_the_same(coordinator: &Server, count: usize) -> Result<()> {
+pub(super) async fn lists_the_same(coordinator: &Server, count: usize) -> Result<()> {
     let released = read_to_string(coordinator.data_dir().with_extension("csv"))?;
     let today = coordinator.exits(1, "reconcile --csv").await?.stdout;
     assert_eq!(
@@ -82,7 +108,7 @@ async fn the_log_alone_has_every_unsettled_loss_also_years_later() -> Result<()>
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unsettled_loss_refuses_its_key_and_the_settled_ones_stay_settled() -> Result<()> {
     let fixture = unpack(FIXTURE)?;
-    let (python, databases) = tokio::try_join!(python(), load(fixture.path(), "final"))?;
+    let databases = load(fixture.path(), "final").await?;
     let (coordinator, _) = start(fixture.path(), "final", 1, &databases).await?;
     lists_the_same(&coordinator, 1).await?;
     let audit = coordinator.json(0, "audit list").await?;
@@ -93,23 +119,15 @@ async fn an_unsettled_loss_refuses_its_key_and_the_settled_ones_stay_settled() -
         )?;
     }
 
-    let [orders, stock] = &databases;
-    let example = read_to_string(repository().join("examples/python/order.py"))?;
-    let order = |key| {
-        Cmd::new(&python)
-            .args(["-c", &example.replace("order-17", key)])
-            .env("COVENANT_ENDPOINT", coordinator.url())
-            .env("ORDERS_URL", orders.url())
-            .env("STOCK_URL", stock.url())
-    };
-    order("unsettled").exits(1).await?.says(&["KEY_LOST"])?;
-    order("completed").exits(1).await?.says(&["AlreadyDone"])?;
-    order("reversed").exits(0).await?;
+    let order = |key, code| order(&coordinator, &databases, key, code);
+    order("unsettled", 1).await?.says(&["KEY_LOST"])?;
+    order("completed", 1).await?.says(&["AlreadyDone"])?;
+    order("reversed", 0).await?;
     coordinator
         .exits(0, "reconcile settle --all --completed --reason inserted --yes")
         .await?;
-    order("unsettled").exits(1).await?.says(&["AlreadyDone"])?;
-    assert_eq!(stock.number("SELECT n FROM stock").await?, 6);
+    order("unsettled", 1).await?.says(&["AlreadyDone"])?;
+    assert_eq!(databases[1].number("SELECT n FROM stock").await?, 6);
     eventually(async || coordinator.json(0, "status").await?.has("needs=[]")).await?;
     coordinator.json(0, "audit verify").await?.has("entries=4")
 }
