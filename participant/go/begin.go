@@ -101,6 +101,9 @@ func (i *innerTx) scopeFor(ctx context.Context, named *scope) (*scope, *Error) {
 	if running, _, _ := blockOfGoroutine(); named == nil && running != nil && running.transaction == t && running.depth > i.scope.depth {
 		return running, nil
 	}
+	if named == nil && i.scope.hasOpenChild() {
+		t.covenant.warnOfNoLabels(i.database)
+	}
 	return cmp.Or(named, i.scope), nil
 }
 

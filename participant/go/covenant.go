@@ -48,6 +48,8 @@ type Config struct {
 	CallTimeout time.Duration
 	// Logger defaults to [slog.Default].
 	Logger *slog.Logger
+	// ProfilerLabels is [LabelsOn] or [LabelsOff]. By default labels are off if all pools are strict, and otherwise on.
+	ProfilerLabels Labels
 }
 
 // A Covenant runs transactions over the application's own databases. Make one for the process; goroutines may share it.
@@ -57,8 +59,8 @@ type Covenant struct {
 	pools     map[string]Pool
 	names     []string
 	keysIn    string
-	// isStrict says that all pools are strict.
-	isStrict    bool
+	// labels is zero if they are off only by default.
+	labels      Labels
 	callTimeout time.Duration
 	log         *slog.Logger
 	releases    chan struct{}
@@ -91,6 +93,11 @@ func New(config Config) (*Covenant, error) {
 	if config.KeysIn != "" && !slices.Contains(names, config.KeysIn) {
 		return nil, newError(ErrSetup, "BAD_ARGUMENT", "KeysIn is %q; give one of %s", config.KeysIn, strings.Join(names, ", "))
 	}
+	pools := slices.Collect(maps.Values(config.Databases))
+	labels, refusal := config.ProfilerLabels.with(pools)
+	if refusal != nil {
+		return nil, refusal
+	}
 	caller, err := client.New(client.Config{Coordinator: config.Coordinator, Credentials: config.Credentials, Timeout: config.CallTimeout, Logger: config.Logger})
 	if err != nil && testmode.IsOn() {
 		caller, err = client.New(client.Config{Coordinator: noCoordinator})
@@ -105,14 +112,13 @@ func New(config Config) (*Covenant, error) {
 		pools:       maps.Clone(config.Databases),
 		names:       names,
 		keysIn:      config.KeysIn,
+		labels:      labels,
 		callTimeout: timeout,
 		log:         cmp.Or(config.Logger, slog.Default()),
 		releases:    make(chan struct{}, maxReleases),
 		handles:     map[string]*sql.DB{},
 		reported:    map[string]time.Time{},
 	}
-	pools := slices.Collect(maps.Values(c.pools))
-	c.isStrict = !slices.ContainsFunc(pools, func(pool Pool) bool { return !pool.isStrict })
 	if slices.ContainsFunc(pools, func(pool Pool) bool { return pool.pgx != nil }) && !canBindLargeObjects() {
 		c.log.Warn("covenant: " + noLargeObjects)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"reflect"
 	"runtime"
+	"runtime/debug"
 	"runtime/pprof"
 	"slices"
 	"strings"
@@ -13,8 +14,41 @@ import (
 )
 
 // A statement whose context was forgotten must not escape from its block. So a block labels its goroutine for the profiler,
-// which is the only state that Go passes on to the goroutines that it starts. A strict pool refuses such a statement anyway,
-// so a Covenant that has only those sets and reads no label.
+// which is the only state that Go passes on to the goroutines that it starts.
+
+// Labels says whether a block labels its goroutine for the profiler, so that a statement without its context can find it.
+type Labels int
+
+const (
+	// LabelsOn lets such a statement join in the block's own goroutine. In one that the block started, it fails the block.
+	LabelsOn Labels = iota + 1
+	// LabelsOff sets and reads no label, and needs strict pools. They refuse such a statement, but the block cannot know of
+	// that: if it ignores the error, it commits without the statement.
+	LabelsOff
+)
+
+// with checks the choice against the pools, and turns labels on if one of those needs them.
+func (l Labels) with(pools []Pool) (Labels, *Error) {
+	switch {
+	case l < 0 || l > LabelsOff:
+		return l, newError(ErrSetup, "BAD_ARGUMENT", "ProfilerLabels is %d; give LabelsOn or LabelsOff", l)
+	case !slices.ContainsFunc(pools, func(pool Pool) bool { return !pool.isStrict }):
+		return l, nil
+	case l == LabelsOff:
+		return l, newError(ErrSetup, "BAD_ARGUMENT", "with LabelsOff, a statement without its block's context would commit by itself; call Strict on every pool")
+	}
+	return LabelsOn, nil
+}
+
+// warnOfNoLabels comes with the refusal of a statement that might have joined by a label.
+func (c *Covenant) warnOfNoLabels(database string) {
+	if c.labels != 0 || c.openBlocks.Load() == 0 {
+		return
+	}
+	if _, hasWarned := c.warnings.LoadOrStore("no labels", nil); !hasWarned {
+		c.log.Warn("covenant: a statement without a block's context was refused, and a block that ignores the error may commit without it; set Config.ProfilerLabels to LabelsOn to let it join as in 0.1.3, or to LabelsOff to keep refusing it", "database", database, "stack", string(debug.Stack()))
+	}
+}
 
 const (
 	labelKey = "covenant"
@@ -96,7 +130,7 @@ func (c *Covenant) enter(ctx context.Context, s *scope, block func(context.Conte
 		defer s.transaction.covenant.openBlocks.Add(-1)
 	}
 	ctx = context.WithValue(ctx, scopeKey{}, s)
-	if c.isStrict {
+	if c.labels != LabelsOn {
 		return block(ctx)
 	}
 	label := strings.Clone(labelText)

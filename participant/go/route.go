@@ -89,6 +89,7 @@ func (o origin) scopeFor(ctx context.Context) (*scope, *Error) {
 	case isOwn:
 		return nil, o.noTransaction("it is inside a block; pass that block's context")
 	case o.pool().isStrict:
+		o.covenant.warnOfNoLabels(o.database)
 		return nil, o.noTransaction("its pool is strict; pass the context that Run or the middleware gives you")
 	}
 	return nil, nil

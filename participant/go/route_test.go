@@ -133,6 +133,51 @@ func TestStrictPoolsNeedNoProfilerLabels(t *testing.T) {
 	equal(t, []any{s.items(), hasLabelled.Load()}, "[[1] [1 2] false]")
 }
 
+func strictShop(t *testing.T, labels Labels, logged *strings.Builder) *shop {
+	return newShop(t, func(config *Config) {
+		config.ProfilerLabels, config.Logger = labels, slog.New(slog.NewTextHandler(logged, nil))
+		for name, pool := range config.Databases {
+			config.Databases[name] = pool.Strict()
+		}
+	})
+}
+
+func TestStrictPoolsJoinWithLabelsAndWarnOnceWithoutAChoice(t *testing.T) {
+	for labels, expected := range map[Labels]string{0: "[[1] [] 1]", LabelsOff: "[[1] [] 0]", LabelsOn: "[[1] [2 3] 0]"} {
+		var logged strings.Builder
+		s := strictShop(t, labels, &logged)
+		isKind(t, s.insert(forgotten, 9, "stock"), ErrMisuse, "its pool is strict")
+		equal(t, logged.String(), "")
+		succeed(t, s.run("", func(ctx context.Context) error {
+			_ = careless(s.insert(forgotten, 2, "stock"), s.insert(forgotten, 3, "stock"))
+			return s.insert(ctx, 1, "orders")
+		}))
+		equal(t, []any{s.items(), strings.Count(logged.String(), "ProfilerLabels")}, expected)
+	}
+}
+
+func TestAParentsTxInAChildNeedsLabelsOrTheContext(t *testing.T) {
+	for labels, expected := range map[Labels]string{0: "[false [] [] 1]", LabelsOff: "[false [] [] 0]", LabelsOn: "[true [] [1 2] 0]"} {
+		var logged strings.Builder
+		s := strictShop(t, labels, &logged)
+		err := s.run("", func(ctx context.Context) error {
+			tx := s.begin(ctx, "stock")
+			succeed(t, tx.insert(forgotten, 1))
+			equal(t, logged.String(), "")
+			return errors.Join(Nested(ctx, "", func(context.Context) error { return tx.insert(forgotten, 2) }), tx.Commit())
+		})
+		equal(t, []any{err == nil, s.items(), strings.Count(logged.String(), "ProfilerLabels")}, expected)
+	}
+}
+
+func TestLabelsCannotBeOffForAPoolThatIsNotStrict(t *testing.T) {
+	pools := map[string]Pool{"orders": Postgres(openURL(t, env(t, "ORDERS_URL")))}
+	for labels, expected := range map[Labels]string{LabelsOff: "call Strict on every pool", 7: "give LabelsOn or LabelsOff"} {
+		_, err := New(Config{Coordinator: env(t, "COVENANT_ENDPOINT"), Databases: pools, ProfilerLabels: labels})
+		isKind(t, err, ErrSetup, expected)
+	}
+}
+
 func TestARunWithAForgottenContextWarnsOnce(t *testing.T) {
 	var logged strings.Builder
 	s := newShop(t, func(config *Config) { config.Logger = slog.New(slog.NewTextHandler(&logged, nil)) })
