@@ -12,7 +12,7 @@ use crate::limits::{CONNECT_TIMEOUT_MS, LOCK_TIMEOUT_MS, SILENCE_MS, START_WAIT_
 use crate::parameters::Parameters;
 use crate::sql::within;
 use crate::tls::Tls;
-use crate::{Connection, Error};
+use crate::{Connection, Error, address, overridden};
 
 /// TCP keep-alive probes begin after this many seconds of silence, and follow once a second.
 const PROBE_AFTER_S: u64 = SILENCE_MS / 2_000;
@@ -168,6 +168,8 @@ pub(crate) struct Hosts {
     tls: Tls,
     /// The index of the host that last accepted a connection. It is tried first, because a dead host costs seconds.
     last_good: AtomicUsize,
+    /// They are given at the first connection, because a server reads its addresses before it has a log.
+    warnings: Vec<String>,
 }
 
 impl Hosts {
@@ -190,6 +192,7 @@ impl Hosts {
             all: hosts,
             tls,
             last_good: AtomicUsize::new(0),
+            warnings: overridden::find(&address::settings(url)?, |name| std::env::var(name).ok()),
         })
     }
 
@@ -203,6 +206,7 @@ impl Hosts {
     }
 
     async fn connect_unless(&self, query: &str) -> Result<Connection, Error> {
+        overridden::warn(&self.warnings);
         let mut failure = Error::Silent;
         let first = match self.all[0].get_load_balance_hosts() {
             LoadBalanceHosts::Random => getrandom::u32().unwrap_or(0) as usize % self.all.len(),

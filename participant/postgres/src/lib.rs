@@ -78,6 +78,7 @@ mod limits;
 mod lock;
 pub mod locks;
 mod low_water;
+mod overridden;
 mod parameters;
 mod password;
 mod pool;

@@ -78,7 +78,12 @@ impl Parameters {
         for (name, value) in &all {
             match WITHOUT_EFFECT.iter().find(|(known, _)| known == name) {
                 Some((_, allowed)) => check(name, value, allowed)?,
-                None if REFUSED.contains(&&**name) => return Err(unsupported(name, "cannot be used")),
+                None if REFUSED.contains(&&**name) => {
+                    return Err(unsupported(
+                        name,
+                        "cannot be used; remove it, or give it an empty value in the address",
+                    ));
+                }
                 None if OWN.contains(&&**name) => drop(own.insert(name.clone(), value.clone())),
                 None => others.push((&**name, &**value)),
             }
@@ -240,6 +245,7 @@ mod tests {
             postgres://u@a/d?channel_binding=disable | PGCHANNELBINDING=require | d - Disable
             postgres://u@a/d | PGGSSENCMODE=require | gssencmode (or PGGSSENCMODE) can only be
             postgres://u@a/d | PGSERVICE=s | service (or PGSERVICE) cannot be used
+            postgres://u@a/d?service= | PGSERVICE=s | a [] u: d
             postgres://u@a/d | PGREQUIREAUTH=scram-sha-256 | PGREQUIREAUTH
             postgres://u@a/d | PGSSLCRL=f | PGSSLCRL
             postgres://u@a/d | PGSSLMINPROTOCOLVERSION=TLSv1.3 | PGSSLMINPROTOCOLVERSION

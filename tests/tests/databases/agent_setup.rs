@@ -301,3 +301,23 @@ async fn tables_of_a_newer_format_are_left_alone() -> Result<()> {
         .await?;
     hold(&databases, "1").await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dropped_host_is_named_once_by_a_command_and_by_a_server() -> Result<()> {
+    let (orders, directory) = (Database::postgres("orders", &[]).await?, scratch()?);
+    let url = format!("{}?host=/first&host=127.0.0.1", orders.url());
+    let warnings = |said: &str| said.matches(r#"host "/first" is not used"#).count();
+    assert_eq!(warnings(&check(&url).exits(0).await?.stderr), 1);
+    let launch = Launch::coordinator(&directory.path().join("c1"))?;
+    let mut server = launch
+        .argument(format!("--database=orders={url}"))
+        .start()
+        .await?;
+    eventually(async || server.json(0, "status").await?.has("joined=1")).await?;
+    server.stop().await?;
+    assert_eq!(
+        warnings(&server.process().stderr().join("\n").replace('\\', "")),
+        1
+    );
+    Ok(())
+}
