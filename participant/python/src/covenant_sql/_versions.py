@@ -15,7 +15,7 @@ OLDEST = {
     "psycopg2": ("psycopg2", "2.9"),
     "asyncpg": ("asyncpg", "0.28"),
     "pymysql": ("PyMySQL", "1.1"),
-    "MySQLdb": ("mysqlclient", "2.3"),
+    "MySQLdb": ("mysqlclient", "2.2"),
     "aiomysql": ("aiomysql", "0.1.1"),
     "asyncmy": ("asyncmy", "0.3"),
     "sqlalchemy": ("SQLAlchemy", "2.0.22"),
@@ -34,6 +34,11 @@ def _installed(package: str) -> str:
 
 def _numbers(version: str) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", version)]
+
+
+def is_between(package: str, first: str, end: str) -> bool:
+    """Whether the installed version is at least `first`, and below `end`."""
+    return _numbers(first) <= _numbers(_installed(package)) < _numbers(end)
 
 
 def check(name: str) -> None:

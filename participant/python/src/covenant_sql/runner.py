@@ -64,10 +64,16 @@ class _Base(Generic[Tx]):
         credentials: Credentials | None = None,
         call_timeout: float = CALL_TIMEOUT_S,
         follow_threads: bool = True,
+        commit_before_response: bool | None = None,
     ) -> None:
+        if not isinstance(commit_before_response, bool | None):
+            raise SetupError("BAD_ARGUMENT", f"commit_before_response is {commit_before_response!r}; give False or True")
         if not isinstance(follow_threads, bool):
             raise SetupError("BAD_ARGUMENT", f"follow_threads is {follow_threads!r}; give False or True")
         self._setup = Setup(coordinator, databases, keys_in, credentials, call_timeout, self._io.is_async)
+        if commit_before_response is not None:
+            for source in self._setup.sources.values():
+                source.choose_timing(commit_before_response)
         if follow_threads:
             from ._follow_threads import Followed
 
@@ -198,6 +204,10 @@ class Covenant(_Base[Transaction]):
 
     Give `follow_threads=False`. A transaction then reaches as far as a context variable does. The default is deprecated: it
     patches the standard library, so that the threads that a block starts inherit its transaction.
+
+    `commit_before_response` is for a request of FastAPI that has a stream or a background task, and a session with one
+    database. With True, its dependency commits before the response, so the client sees a failed commit. With False, it
+    commits at the end, as without Covenant. The default does that too, and warns once.
     """
 
     _kind, _io = Transaction, BLOCKING

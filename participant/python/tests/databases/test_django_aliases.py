@@ -6,14 +6,16 @@ from itertools import islice
 import pytest
 from django.db import DatabaseError, IntegrityError, OperationalError, connections, transaction
 from django.db.transaction import TransactionManagementError
+from django.test import override_settings
 
 from covenant_sql import Misuse, Unknown, effect_of, reason_of
 from covenant_sql.django import covenant
+from covenant_sql.django._marks import _warn_once
 
 from .django_shop import setup  # noqa: F401
 from .django_shop.models import ALIASES, Item, create
 from .orm import Cancelled
-from .shop import insert, items, sql
+from .shop import COORDINATOR, insert, items, sql
 from .test_django import INSERT, NOTHING, closed_connections, migrate  # noqa: F401
 from .test_django_processes import python
 
@@ -82,6 +84,41 @@ def test_a_mark_belongs_to_the_block_of_its_alias(first, second):
             with transaction.atomic(second), suppress(IntegrityError):
                 create(3, (first,))
     assert items() == [[1], [1]]
+
+
+def catches(failure, around=nullcontext):
+    with suppress(IntegrityError), around():
+        FAILURES[failure]("stock")
+
+
+def marks_another_alias():
+    with transaction.atomic("stock"):
+        create(2)
+        transaction.set_rollback(True)
+
+
+@pytest.mark.parametrize("choice", [True, False, None])
+@pytest.mark.parametrize(
+    ("work", "if_shared", "otherwise"),
+    [
+        (lambda: catches("create"), [], [1]),
+        (lambda: catches("bulk_create"), [], [1]),
+        (lambda: catches("create", transaction.atomic), [1], [1]),
+        (marks_another_alias, [1], []),
+        (lambda: transaction.set_rollback(True), [], []),
+    ],
+)
+def test_a_setting_shares_the_mark_and_its_absence_is_logged_where_it_matters(caplog, choice, work, if_shared, otherwise):
+    _warn_once.cache_clear()
+    with override_settings(COVENANT={"COORDINATOR": COORDINATOR, "SHARED_ROLLBACK": choice}):
+        for _ in range(2):
+            with transaction.atomic():
+                create(1)
+                work()
+            assert items() == [if_shared if choice else otherwise] * 2
+            for alias in ALIASES:
+                Item.objects.using(alias).delete()
+    assert caplog.text.count("set SHARED_ROLLBACK") == (choice is None and if_shared != otherwise)
 
 
 def test_a_call_of_a_function_counts_as_work():

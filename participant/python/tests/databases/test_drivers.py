@@ -147,6 +147,26 @@ def test_a_duplicate_counts_in_a_batch_and_in_a_later_statement_of_a_text() -> N
             tx.connection("stock").execute("SELECT %s", [unread.rowcount])
 
 
+@pytest.mark.parametrize("text", ["SELECT 1; SELECT 2; SELECT 3", "CALL counting()"])
+def test_unread_results_of_mysqlclient_outlast_the_start_of_a_second_branch(text: str) -> None:
+    sql("stock", "CREATE PROCEDURE IF NOT EXISTS counting() BEGIN SELECT 1; SELECT 2; SELECT 3; END")
+    with Covenant(COORDINATOR, {"orders": ORDERS, "stock": mysqlclient}).transaction() as tx:
+        cursor = tx.connection("stock").execute(text)
+        cursor.nextset()
+        insert(tx, 1, ("orders",))
+        assert (cursor.fetchone(), cursor.nextset(), cursor.fetchone()) == ((2,), 1, (3,))
+        insert(tx, 1, ("stock",))
+    assert items() == [[1], [1]]
+
+
+def test_the_agent_sees_a_branch_of_mysqlclient_whose_cursor_is_still_open() -> None:
+    with Covenant(COORDINATOR, {"orders": ORDERS, "stock": mysqlclient}).transaction() as tx, mysql() as agent:
+        cursor = tx.connection("stock").execute("SELECT 'call; me'")
+        insert(tx, 1, ("orders",))
+        agent.query("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED")
+        assert (agent.cursor().execute("SELECT * FROM covenant_session"), cursor.fetchone()) == (1, ("call; me",))
+
+
 def test_settings_are_only_lowered_and_only_meanwhile(shop: Covenant) -> None:
     def settings(tx: Transaction, databases: tuple[str, ...]) -> list[Any]:
         for name in databases:

@@ -7,11 +7,11 @@ import httpx
 import pytest
 from fastapi import APIRouter, BackgroundTasks, Depends, FastAPI, responses
 from fastapi.responses import FileResponse, StreamingResponse
-from sqlalchemy import event
+from sqlalchemy import event, text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session, scoped_session
 
-from covenant_sql import AsyncCovenant
+from covenant_sql import AsyncCovenant, Covenant, SetupError
 from covenant_sql.sqlalchemy import manage
 
 from .orm import INSERT, MODELS, Cancelled, InOrders, InStock, Order, async_engines, place
@@ -58,6 +58,57 @@ def test_one_database_keeps_fastapis_order(app, database, way, fails):
     with engines_of() as plain:
         assert run(plain[database]) == (ours := run(app.engines[database]))
     assert ours[2] == ([] if fails else [1, 2])
+
+
+@pytest.mark.usefixtures("seats")
+@pytest.mark.parametrize("holder", ["session", "unmanaged", "connection"])
+@pytest.mark.parametrize("way", ["task", "stream", "generator"])
+@pytest.mark.parametrize("choice", [True, False, None])
+def test_the_application_chooses_whether_one_database_commits_before_the_response(caplog, holder, way, choice):
+    api, seen = FastAPI(), []
+
+    def committing(item: int):
+        with engine.connect() if holder == "connection" else Session(engine) as one:
+            one.execute(INSERT if item else text("SELECT 1"), {"id": item})
+            yield
+            one.commit()
+
+    def look():
+        seen.append(items()[0])
+
+    def generator():
+        yield look()
+
+    def order(tasks: BackgroundTasks):
+        return later(way, tasks, look)
+
+    api.post("/{item}", dependencies=[Depends(committing)])(generator if way == "generator" else order)
+    with engines_of() as engines:
+        engine = engines["orders"]
+        covenant = Covenant(COORDINATOR, {"orders": engine}, commit_before_response=choice)
+        if holder != "unmanaged":
+            manage(covenant)
+        assert (statuses(api, "/0"), seen.pop(), "commit_before_response" in caplog.text) == ([200], [], False)
+        assert (statuses(api, "/1", "/2"), seen) == (([200, 500], [[1]]) if choice else ([200, 200], [[], [1]]))
+    assert (items(), caplog.text.count("commit_before_response")) == ([[1], []], choice is None)
+
+
+def test_a_tasks_write_commits_after_an_early_commit_of_one_database(app):
+    api = FastAPI()
+    with pytest.raises(SetupError, match="give False or True"):
+        Covenant(COORDINATOR, app.engines, commit_before_response="false")
+    manage(Covenant(COORDINATOR, app.engines, commit_before_response=True))
+
+    def committing():
+        with Session(app.engines["stock"]) as session, session.begin():
+            yield session
+
+    @api.post("/")
+    def order(tasks: BackgroundTasks, session=Depends(committing)):
+        session.execute(INSERT, {"id": 1})
+        tasks.add_task(lambda: session.execute(INSERT, {"id": items()[1][0] + 1}))
+
+    assert (statuses(api, "/"), items()) == ([200], [[], [1, 2]])
 
 
 @pytest.mark.usefixtures("seats")

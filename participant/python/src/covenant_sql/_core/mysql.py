@@ -16,7 +16,7 @@ from .._drivers import Answer, MysqlDriver, as_text, settled
 from ..errors import Conflict, Error, Misuse, SetupError, Unknown, causes_of, marked
 from .branch import Branch, key_in_use
 from .formats import NO_LOG
-from .statements import only_mysql_statement, without_mysql_literals
+from .statements import may_have_several_results, only_mysql_statement, without_mysql_literals
 from .temporary import Statements
 
 AGENT_TABLES = frozenset(f"covenant_{name}" for name in ("identity", "key", "mark", "proof", "session"))
@@ -231,6 +231,9 @@ class MysqlBranch(Branch):
     def after_query(self) -> None:
         if not self._is_own:
             self._track_savepoints(self._sql)
+
+    def may_have_several_results(self) -> bool:
+        return may_have_several_results(self._sql)
 
     def _track_savepoints(self, sql: str) -> None:
         if found := _SAVEPOINT.fullmatch(sql):

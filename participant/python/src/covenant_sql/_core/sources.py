@@ -57,6 +57,9 @@ class Source:
     def __init__(self, name: str) -> None:
         self.name = name
 
+    def choose_timing(self, is_before_response: bool) -> None:
+        """Takes the option `commit_before_response`, which matters only where a framework commits outside a block."""
+
     def check_use(self, state: State) -> None:
         """Raises if the calling code may not borrow a connection for that transaction."""
 

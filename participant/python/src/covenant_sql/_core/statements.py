@@ -101,6 +101,11 @@ def only_mysql_statement(text: str) -> str:
     return "" if ";" in words else words.upper()
 
 
+def may_have_several_results(text: str) -> bool:
+    """Whether a text for MySQL has several statements, or may run a procedure."""
+    return not (words := only_mysql_statement(text)) or bool(re.search(r"\b(CALL|EXECUTE)\b", words))
+
+
 def implicit_commit_in(text: object) -> str:
     """The first word of a text before which MySQL commits, such as TRUNCATE, or nothing. UNLOCK commits only after LOCK."""
     found = _IMPLICIT_COMMIT.match(text) if isinstance(text, str) else None

@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from .._versions import check
 from ..errors import SetupError
 
 CONNECT_TIMEOUT_S = 5
@@ -55,6 +56,7 @@ def _first_installed(preferred: str, other: str) -> Any:
 
 def _postgres_connector(url: str, for_asyncio: bool) -> Callable[[], Any]:
     driver = _first_installed("psycopg", "psycopg2")
+    check(driver.__name__)
     is_psycopg2 = driver.__name__ == "psycopg2"
     parse = driver.extensions.parse_dsn if is_psycopg2 else driver.conninfo.conninfo_to_dict
     try:
@@ -75,6 +77,7 @@ def _postgres_connector(url: str, for_asyncio: bool) -> Callable[[], Any]:
 
 def _mysql_connector(url: str) -> Callable[[], Any]:
     driver, parts = _first_installed("pymysql", "MySQLdb"), urlsplit(url)
+    check(driver.__name__)
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
     # An option for TLS must not be ignored silently.
     if options.keys() - {"socket"} or len(parts.path) < 2 or "@" in parts.path or parts.fragment:

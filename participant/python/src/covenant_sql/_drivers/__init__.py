@@ -243,6 +243,9 @@ class Watcher(Protocol):
     def after_query(self) -> None:
         """The statement has succeeded so far."""
 
+    def may_have_several_results(self) -> bool:
+        """Whether the application's last statement may, for a driver that cannot ask."""
+
     def query_failed(self, error: BaseException) -> None:
         """Sending the statement or reading any part of its answer has failed. The same error may come twice."""
 

@@ -21,12 +21,14 @@ class MysqlClient(MysqlDriver):
     """Every statement passes `query`. Its answer may still fail in one of the methods that read it."""
 
     errors = (MySQLdb.MySQLError,)
-    needs = ("more_results",)
     _is_broken = _has_unread_rows = False
+    _may_have_more: Callable[[], bool] | None = None
+    """It stands in for `more_results`, which came with mysqlclient 2.3. It is None once an answer is known to be read."""
 
     async def run(self, sql: str) -> Answer:
         cursor: Any = Cursor(self.raw)
         cursor.execute(sql)
+        self._may_have_more = None
         return Answer(cursor.fetchall(), cursor.rowcount, self.raw.warning_count())
 
     def watch(self, watcher: Watcher) -> None:
@@ -43,11 +45,19 @@ class MysqlClient(MysqlDriver):
             return call
 
         query, use_result, ping = watched(self.raw.query), watched(self.raw.use_result), watched(self.raw.ping)
+        next_result = watched(self.raw.next_result)
 
         def watched_query(sql: str | bytes) -> None:
             query(block(watcher.before_query(self.text_of(sql))) or sql)
-            self._has_unread_rows = False
+            self._has_unread_rows, self._may_have_more = False, watcher.may_have_several_results
             watcher.after_query()
+
+        def watched_next_result() -> int:
+            # An error ends the answer too.
+            before, self._may_have_more = self._may_have_more, None
+            if (status := int(next_result())) == 0:
+                self._may_have_more = before
+            return status
 
         def watched_use_result() -> _Rows | None:
             result = use_result()
@@ -57,7 +67,7 @@ class MysqlClient(MysqlDriver):
         self.hook("query", watched_query)
         self.hook("use_result", watched_use_result)
         self.hook("store_result", watched(self.raw.store_result))
-        self.hook("next_result", watched(self.raw.next_result))
+        self.hook("next_result", watched_next_result)
         # With an argument it would go on in a new session, outside the branch.
         self.hook("ping", lambda *_: ping())
 
@@ -68,7 +78,8 @@ class MysqlClient(MysqlDriver):
         return None
 
     def is_busy(self) -> bool:
-        return self._has_unread_rows or (not self.is_closed() and bool(self.raw.more_results()))
+        has_more = getattr(self.raw, "more_results", self._may_have_more)
+        return self._has_unread_rows or bool(has_more and not self.is_closed() and has_more())
 
 
 class _Rows:

@@ -7,9 +7,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from .._core.current import Entry, enclosing
+from .._core.state import log
 from .._drivers import is_a
 
 REQUEST: ContextVar[Request | None] = ContextVar("covenant_request", default=None)
@@ -18,12 +20,25 @@ MAX_WATCHED = 1024
 _SESSIONS = ("orm.Session", "orm.scoped_session", "ext.asyncio.AsyncSession", "ext.asyncio.async_scoped_session")
 
 
+@dataclass
+class Timing:
+    """When the work of one database commits, in a request with a stream or a background task."""
+
+    is_before_response: bool = False
+    is_known: bool = False
+    """The application has chosen it, or was warned."""
+
+
 class Holder(ABC):
     """A session or a connection, which a dependency may commit at its end."""
 
     @abstractmethod
     def is_unfinished(self) -> bool:
         """Whether it has work that it has neither committed nor rolled back."""
+
+    @abstractmethod
+    def timing(self) -> Timing:
+        """That of its engine."""
 
     def needs_coordinator(self) -> bool:
         """Whether its commit may be more than that of one database."""
@@ -90,17 +105,29 @@ class Request:
         """Whether a dependency has a block open."""
         return any(entry.is_open() for entry in self.entries)
 
-    def _unfinished(self, only_global: bool) -> list[Holder]:
+    def _unfinished(self, only_early: bool) -> list[Holder]:
+        """`only_early` leaves out the work that may commit after the response."""
         holders = (one for one in self.watched.copy() if one not in self.closes and one.is_unfinished())
-        return [one for one in holders if not only_global or one.needs_coordinator()]
+        return [one for one in holders if not only_early or one.needs_coordinator() or one.timing().is_before_response]
 
-    def is_unfinished(self, only_global: bool = False) -> bool:
+    def is_unfinished(self, only_early: bool = False) -> bool:
         """Whether a dependency may still commit."""
-        return self.is_in_block() or bool(self._unfinished(only_global))
+        return self.is_in_block() or bool(self._unfinished(only_early))
+
+    def warn_of_late_commit(self) -> None:
+        """Comes when the response is about to be sent."""
+        for holder in self._unfinished(only_early=False):
+            if not (timing := holder.timing()).is_known:
+                timing.is_known = True
+                log.warning(
+                    "a request with a stream or a background task commits after its response, so its client cannot see a "
+                    "failed commit; give Covenant commit_before_response=True to commit first as in 0.1.3, or False to "
+                    "keep FastAPI's own order"
+                )
 
     def _involved(self) -> list[_Dependency]:
-        """The dependencies whose end may add to a global transaction, or end it."""
-        holders = self._unfinished(only_global=True)
+        """The dependencies whose end may add to a transaction that must commit before the response, or end it."""
+        holders = self._unfinished(only_early=True)
         roots = [
             one.functions[-1]
             for one in self._dependencies
@@ -113,14 +140,16 @@ class Request:
     async def before_response(self, kind: object, *_: object) -> None:
         """FastAPI itself ends the dependencies after an exception, before it makes a response."""
         # A stream or a task may go on with the transaction of one database, as it does without Covenant.
-        only_global = not self.is_complete
+        only_early = not self.is_complete
         try:
-            if not kind and self.is_unfinished(only_global):
+            if not kind and self.is_unfinished(only_early):
                 self.is_ending, self.has_block = True, self.is_in_block()
-                for dependency in reversed(self._involved() if only_global else []):
+                for dependency in reversed(self._involved() if only_early else []):
                     await dependency.stack.aclose()
-                while self._dependencies and self.is_unfinished(only_global):
+                while self._dependencies and self.is_unfinished(only_early):
                     await self._dependencies.pop().stack.aclose()
+            if not kind and only_early:
+                self.warn_of_late_commit()
         finally:
             self.is_ending, self.watched = False, set()
 

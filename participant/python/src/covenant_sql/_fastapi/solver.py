@@ -11,12 +11,13 @@ import functools
 import importlib.util
 import inspect
 import sys
+from collections.abc import Callable
 from importlib.machinery import ModuleSpec
 from typing import Any
 
 from .._core.current import without_leftover
 from .._patches import around
-from .._versions import check, needed
+from .._versions import check, is_between, needed
 from .requests import REQUEST, Request
 
 _STACKS = {"fastapi_function_astack", "fastapi_inner_astack"}
@@ -53,10 +54,12 @@ async def _solve(solve: Any, *arguments: Any, **named: Any) -> Any:
         request.is_solving = False
         del stack.enter_async_context
         stack.push_async_exit(request.after_response)
-    if is_generator and not solved.errors and request.is_unfinished(only_global=True):
+    if is_generator and not solved.errors and request.is_unfinished(only_early=True):
         # All of this handler is a stream, and FastAPI may start that in another task at once.
         await scope["fastapi_function_astack"].aclose()
         await request.before_response(None)
+    elif is_generator and not solved.errors:
+        request.warn_of_late_commit()
     return solved
 
 
@@ -78,14 +81,15 @@ def _is_complete(request: Request, result: Any) -> bool:
 async def _run(run: Any, *arguments: Any, **named: Any) -> Any:
     """Runs the handler. In a version without those stacks, it refuses the requests that would need them."""
 
-    def refuse() -> None:
-        if (request := REQUEST.get()) and not request.scope.keys() >= _STACKS and request.is_unfinished():
+    def refuse(is_needed: Callable[[Request], bool]) -> None:
+        if (request := REQUEST.get()) and not request.scope.keys() >= _STACKS and is_needed(request):
             check("fastapi")
             needed(sys.modules["fastapi"], " and ".join(sorted(_STACKS)))
 
-    refuse()
+    refuse(Request.is_in_block)
     result = await run(*arguments, **named)
-    refuse()
+    # These versions end every dependency before the response by themselves.
+    refuse(lambda request: request.is_unfinished() and not is_between("fastapi", "0.106", "0.118"))
     if (request := REQUEST.get()) and (request.entries or request.watched):
         request.is_complete = _is_complete(request, result)
     return result

@@ -26,7 +26,7 @@ from .._versions import check
 from ..errors import Aborted, marked
 from ..errors import Error as CovenantError
 from . import _cursors, _raw
-from ._settings import forget_test, name_of, note_alias, report_no_connection, transaction_for_block
+from ._settings import check_drivers, forget_test, name_of, note_alias, report_no_connection, transaction_for_block
 from ._span import Span, django_errors, slot_here
 
 if TYPE_CHECKING:
@@ -79,6 +79,7 @@ class CovenantMixin(_Base):
 
     def __init__(self, settings_dict: dict[str, Any], *arguments: Any, **named: Any) -> None:
         check("django")
+        check_drivers(self)
         super().__init__(settings_dict, *arguments, **named)
         note_alias(self.alias, settings_dict)
         self.slot, self.atomic_blocks, self._thread = slot_here(), _Blocks(self), threading.get_ident()

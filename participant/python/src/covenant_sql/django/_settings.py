@@ -11,13 +11,16 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.db import connections
+from django.db.utils import load_backend
 
 from .._core.failures import code_of_connecting
 from .._core.recording import ACTIVE, Recorded
+from .._versions import check
 from ..errors import SetupError
 from ..runner import Covenant
 from ..transaction import Transaction
 from ._leases import AliasSource
+from ._marks import SHARED
 from ._span import slot_here
 
 NAME = "COVENANT_NAME"
@@ -25,8 +28,23 @@ _FIRST = "covenant_first"
 """The key under which the settings of an alias keep the alias and its NAME, because a test runner changes that."""
 _LIMITS = ("TIMEOUT", "LOCK_TIMEOUT")
 _ARGUMENTS = ("CREDENTIALS", "CALL_TIMEOUT", "FOLLOW_THREADS")
-_OPTIONS = ("COORDINATOR", "KEYS_IN", *_ARGUMENTS, *_LIMITS)
+_OPTIONS = ("COORDINATOR", "KEYS_IN", *_ARGUMENTS, *_LIMITS, SHARED)
 _recorded = Recorded()
+
+
+def check_drivers(wrapper: Any) -> None:
+    """Refuses a driver that is too old. At its start Django makes only the default alias, so that checks the others too."""
+    check(wrapper.Database.__name__)
+    _check_configured_drivers()
+
+
+@cache
+def _check_configured_drivers() -> None:
+    for given in list(connections.settings.values()):
+        if given["ENGINE"].startswith(f"{__package__}."):
+            # Django reports a missing driver itself, and the application may still install PyMySQL in its place.
+            with suppress(ImproperlyConfigured):
+                check(load_backend(given["ENGINE"]).DatabaseWrapper.Database.__name__)
 
 
 def note_alias(alias: str, given: dict[str, Any]) -> None:
@@ -58,6 +76,8 @@ def _configured() -> Covenant:
     if "COORDINATOR" not in given or given.keys() - _OPTIONS:
         wanted = 'COVENANT = {"COORDINATOR": "http://HOST:PORT"}'
         raise ImproperlyConfigured(f"Add the setting {wanted}. Its only other keys are {', '.join(_OPTIONS[1:])}.")
+    if not isinstance(given.get(SHARED), bool | None):
+        raise ImproperlyConfigured(f"{SHARED} is {given[SHARED]!r}; give False or True.")
     names = {wrapper.alias: wrapper.covenant_name for wrapper in _aliases()}
     if not names:
         raise ImproperlyConfigured("No alias takes part in Covenant. Give each the ENGINE of covenant_sql.django.")

@@ -116,6 +116,7 @@ class _Savepoint(NamedTuple):
     writes: int
     changes: dict[str, int]
     iterators: int
+    has_spared: bool
 
 
 class Span(Member):
@@ -155,7 +156,7 @@ class Span(Member):
         """Makes the aliases use a transaction that has begun."""
         self.core, self._slot.span = core, self
         self._savepoints, self._children = [], [0] * core.state.innermost.depth
-        self._changes = {}
+        self._changes, self.marks.has_spared = {}, False
         core.members.append(self)
         if not self.is_enclosed:
             # The names repeat, because pg_stat_statements keeps an entry for each.
@@ -171,6 +172,8 @@ class Span(Member):
         """Ends the transaction that `begin` began, unless that has been done."""
         if commit and not self.core.state.failure:
             self.marks.check()
+            if self.marks.has_spared:
+                self.marks.note_difference()
         entry, self._entry = self._entry, None
         if entry:
             try:
@@ -229,7 +232,7 @@ class Span(Member):
 
     def has_block(self, alias: str, but_last: bool = False) -> bool:
         """Whether the application has asked for a transaction on that alias. Otherwise it expects autocommit mode."""
-        if not self.leader or any(alias == one.alias for one in (self.leader, *self.manual)):
+        if self.marks.is_shared or not self.leader or any(alias == one.alias for one in (self.leader, *self.manual)):
             return True
         blocks = self.flags["atomic_blocks"][self.depth : -1 if but_last else None]
         return any(alias == (one.using or DEFAULT_DB_ALIAS) for one in blocks)
@@ -252,6 +255,8 @@ class Span(Member):
         state = self.core.state
         if state.failure and (self._has_others or state.is_global):
             return True
+        if self.marks.is_shared:
+            return False
         sid = None if is_whole else next(filter(None, reversed(self.flags["savepoint_ids"])), None)
         savepoint = next((one for one in reversed(self._savepoints) if one.sid == sid), None)
         before = savepoint.changes if savepoint else {}
@@ -263,7 +268,7 @@ class Span(Member):
     def set_rollback(self, alias: str, rolls_back: bool) -> None:
         """Marks the alias's own innermost block, with all that lies inside it. Without one, it marks the innermost."""
         blocks = list(enumerate(self.flags["atomic_blocks"]))[self.depth if self.leader else 1 :]
-        own = [(at, one) for at, one in blocks if alias == (one.using or DEFAULT_DB_ALIAS)]
+        own = [(at, one) for at, one in blocks if alias == (one.using or DEFAULT_DB_ALIAS) and not self.marks.is_shared]
         self.marks.choose(rolls_back, max((at for at, one in own if one.savepoint or at == own[0][0]), default=math.inf))
 
     def check_marks(self) -> None:
@@ -388,7 +393,9 @@ class Span(Member):
             for member in list(core.members):
                 member.before_savepoint()
             marks = core.mark(), len(self._callbacks), set(core.open_calls), self._writes()
-            savepoint = _Savepoint(sid, owner, depth, *marks, dict(self._changes), self.iterators.count)
+            savepoint = _Savepoint(
+                sid, owner, depth, *marks, dict(self._changes), self.iterators.count, self.marks.has_spared
+            )
             _send(self.branches(), "SAVEPOINT", savepoint)
         self._savepoints.append(savepoint)
         return sid
@@ -427,6 +434,8 @@ class Span(Member):
                 self.iterators.fetch(savepoint.iterators)
                 _send(self.branches(), "ROLLBACK TO SAVEPOINT", savepoint)
         self._changes = dict(savepoint.changes)
+        # Without an owner, it is that of a block which asked for none.
+        self.marks.has_spared = savepoint.has_spared or not savepoint.owner
         self.marks.after_rollback()
         self.levels.forget_reads()
         self._drop_callbacks(savepoint.callbacks)

@@ -24,7 +24,7 @@ from .._core.scope import Scope
 from .._core.sources import Lease
 from .._core.state import log
 from .._drivers import PostgresDriver, Status
-from .._fastapi.requests import Holder, note_unfinished
+from .._fastapi.requests import Holder, Timing, note_unfinished
 from ..errors import Aborted, Error, Misuse, marked
 from ._cursors import Cursor
 from ._direct import Direct
@@ -72,6 +72,9 @@ class _Written(Holder):
 
     def is_unfinished(self) -> bool:
         return self.router.has_written()
+
+    def timing(self) -> Timing:
+        return GIVEN[self.router.dialect].timing
 
 
 def is_elsewhere(core: Core) -> bool:

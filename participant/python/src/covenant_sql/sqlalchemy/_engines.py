@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -17,6 +17,7 @@ from .._core.scope import Scope
 from .._core.sources import Lease, Source
 from .._core.state import State
 from .._drivers import is_a
+from .._fastapi.requests import Timing
 from .._versions import check
 from ..errors import SetupError
 
@@ -33,6 +34,7 @@ class Given:
     manager: Any = None
     """The `Covenant` or `AsyncCovenant` that commits its sessions."""
     has_warned: bool = False
+    timing: Timing = field(default_factory=Timing)
 
 
 GIVEN: WeakKeyDictionary[Dialect, Given] = WeakKeyDictionary()
@@ -50,6 +52,9 @@ class EngineSource(Source):
             why = f"the engine of {name} uses the driver {engine.dialect.driver}"
             raise SetupError("BAD_SOURCE", f"{why}; use one of {', '.join(DRIVERS)}")
         check(getattr(engine.dialect.loaded_dbapi, "__name__", engine.dialect.driver))
+
+    def choose_timing(self, is_before_response: bool) -> None:
+        GIVEN[self.engine.dialect].timing = Timing(is_before_response, is_known=True)
 
     async def lend(self, timeout: float) -> Lease:
         return await greenlet_spawn(self._lend) if self.is_async else self._lend()

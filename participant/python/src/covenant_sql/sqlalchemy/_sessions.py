@@ -19,7 +19,7 @@ from .._core.recording import ACTIVE
 from .._core.scope import Scope
 from .._core.state import ROLLED_BACK
 from .._drivers import Commit, Status
-from .._fastapi.requests import Holder, note_unfinished
+from .._fastapi.requests import Holder, Timing, note_unfinished
 from ..errors import Aborted, Error, Misuse, marked
 from ._connections import Router, is_elsewhere
 from ._direct import Direct
@@ -110,6 +110,10 @@ class Part(Holder):
         """Whether it has work outside any block that it has neither committed nor rolled back."""
         session = self._session()
         return bool(session and not self.joined and (self._has_extras() or is_unfinished(session)))
+
+    def timing(self) -> Timing:
+        """That of the engine which it has used last."""
+        return GIVEN[self._dialect].timing if self._dialect else Timing(is_known=True)
 
     def needs_coordinator(self) -> bool:
         """Whether its commit may be more than that of one database."""
