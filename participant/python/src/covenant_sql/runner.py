@@ -72,8 +72,9 @@ class _Base(Generic[Tx]):
             raise SetupError("BAD_ARGUMENT", f"follow_threads is {follow_threads!r}; give False or True")
         self._setup = Setup(coordinator, databases, keys_in, credentials, call_timeout, self._io.is_async)
         if commit_before_response is not None:
+            self._setup.timing.is_before_response = commit_before_response
             for source in self._setup.sources.values():
-                source.choose_timing(commit_before_response)
+                source.choose_timing(self._setup.timing)
         if follow_threads:
             from ._follow_threads import Followed
 
@@ -205,9 +206,9 @@ class Covenant(_Base[Transaction]):
     Give `follow_threads=False`. A transaction then reaches as far as a context variable does. The default is deprecated: it
     patches the standard library, so that the threads that a block starts inherit its transaction.
 
-    `commit_before_response` is for a request of FastAPI that has a stream or a background task, and a session with one
-    database. With True, its dependency commits before the response, so the client sees a failed commit. With False, it
-    commits at the end, as without Covenant. The default does that too, and warns once.
+    `commit_before_response` is for a request of FastAPI that has a stream or a background task. With True, its dependencies
+    end in their usual order before the response, until its work is committed. With False, unrelated ones stay open, and a
+    session with one database commits after the response, as without Covenant. The default does that too, and warns once.
     """
 
     _kind, _io = Transaction, BLOCKING

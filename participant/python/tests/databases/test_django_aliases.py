@@ -121,6 +121,14 @@ def test_a_setting_shares_the_mark_and_its_absence_is_logged_where_it_matters(ca
     assert caplog.text.count("set SHARED_ROLLBACK") == (choice is None and if_shared != otherwise)
 
 
+def test_a_caught_error_of_a_cursor_is_logged_too(caplog):
+    _warn_once.cache_clear()
+    with transaction.atomic("stock"), suppress(IntegrityError):
+        create(1)
+        FAILURES["statement"]("default")
+    assert (items(), caplog.text.count("set SHARED_ROLLBACK")) == ([[1], [1]], 1)
+
+
 def test_a_call_of_a_function_counts_as_work():
     with pytest.raises(TransactionManagementError), transaction.atomic("stock"), suppress(IntegrityError):
         connections["default"].cursor().execute("SELECT lo_create(0)")

@@ -93,6 +93,31 @@ def test_the_application_chooses_whether_one_database_commits_before_the_respons
     assert (items(), caplog.text.count("commit_before_response")) == ([[1], []], choice is None)
 
 
+@pytest.mark.parametrize("choice", [True, False, None])
+def test_a_later_dependency_loses_no_write_and_can_veto_if_all_end_in_order(app, caplog, choice):
+    state = SimpleNamespace()
+    manage(Covenant(COORDINATOR, app.engines, commit_before_response=choice))
+
+    def committing():
+        with app.sessions() as state.session:
+            yield state.session
+            state.session.commit()
+
+    def audit(item: int):
+        yield
+        place(state.session, item + 1)
+        assert item == 1
+
+    @(api := FastAPI()).post("/{item}", dependencies=[Depends(committing), Depends(audit)])
+    def order(item: int, tasks: BackgroundTasks):
+        place(state.session, item)
+        tasks.add_task(int)
+
+    expected = ([200, 500], [[1, 2]] * 2) if choice else ([200, 200], [[1, 2, 3]] * 2)
+    assert (statuses(api, "/1", "/3"), items()) == expected
+    assert caplog.text.count("commit_before_response") == (choice is None)
+
+
 def test_a_tasks_write_commits_after_an_early_commit_of_one_database(app):
     api = FastAPI()
     with pytest.raises(SetupError, match="give False or True"):

@@ -46,7 +46,7 @@ except SetupError as error:
     ("module", "use"),
     [
         *(pytest.param(one, FIRST_USES[one], id=one) for one in sorted(OLDEST.keys() - {"fastapi"})),
-        *(pytest.param(one, FIRST_MODEL, id=f"django-{one}") for one in ("psycopg", "MySQLdb")),
+        pytest.param("MySQLdb", FIRST_MODEL, id="second-alias-of-django"),
     ],
 )
 def test_a_version_that_is_too_old(module: str, use: str, tmp_path: Path) -> None:

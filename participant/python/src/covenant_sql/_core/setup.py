@@ -25,6 +25,7 @@ from .failures import Failures
 from .formats import Global
 from .sources import Source, source_of
 from .state import log
+from .timing import Timing
 from .work import Work
 
 RELEASE_TIMEOUT_S = 1.0
@@ -88,6 +89,7 @@ class Setup:
         self.sources = {name: _source(name, given, for_asyncio) for name, given in databases.items()}
         self.keys_in, self.call_timeout, self.for_asyncio = keys_in, call_timeout, for_asyncio
         self.directory, self.failures = Directory(self.calls.link), Failures(self.calls.link)
+        self.timing = Timing()
         self._releases: set[Future[None]] = set()
         at_fork(self, lambda setup: setup._releases.clear())
         for prepare in AFTER_SETUP:

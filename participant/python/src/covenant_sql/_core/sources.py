@@ -15,6 +15,7 @@ from .._versions import check
 from ..errors import SetupError
 from .current import enclosing
 from .state import State, log
+from .timing import Timing
 from .urls import connector
 
 _WAIT_S = 3600.0
@@ -57,7 +58,7 @@ class Source:
     def __init__(self, name: str) -> None:
         self.name = name
 
-    def choose_timing(self, is_before_response: bool) -> None:
+    def choose_timing(self, timing: Timing) -> None:
         """Takes the option `commit_before_response`, which matters only where a framework commits outside a block."""
 
     def check_use(self, state: State) -> None:

@@ -7,26 +7,17 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from contextvars import ContextVar
-from dataclasses import dataclass
+from functools import partial
 from typing import Any, NamedTuple
 
 from .._core.current import Entry, enclosing
-from .._core.state import log
+from .._core.timing import Timing
 from .._drivers import is_a
 
 REQUEST: ContextVar[Request | None] = ContextVar("covenant_request", default=None)
 MAX_WATCHED = 1024
 """The most sessions and connections that are watched for one request. Those of its dependencies come first."""
 _SESSIONS = ("orm.Session", "orm.scoped_session", "ext.asyncio.AsyncSession", "ext.asyncio.async_scoped_session")
-
-
-@dataclass
-class Timing:
-    """When the work of one database commits, in a request with a stream or a background task."""
-
-    is_before_response: bool = False
-    is_known: bool = False
-    """The application has chosen it, or was warned."""
 
 
 class Holder(ABC):
@@ -117,13 +108,7 @@ class Request:
     def warn_of_late_commit(self) -> None:
         """Comes when the response is about to be sent."""
         for holder in self._unfinished(only_early=False):
-            if not (timing := holder.timing()).is_known:
-                timing.is_known = True
-                log.warning(
-                    "a request with a stream or a background task commits after its response, so its client cannot see a "
-                    "failed commit; give Covenant commit_before_response=True to commit first as in 0.1.3, or False to "
-                    "keep FastAPI's own order"
-                )
+            holder.timing().warn("a session commits after the response, so the client cannot see a failed commit")
 
     def _involved(self) -> list[_Dependency]:
         """The dependencies whose end may add to a transaction that must commit before the response, or end it."""
@@ -137,6 +122,16 @@ class Request:
         ]
         return [one for one in self._dependencies if any(function in roots for function in one.functions)]
 
+    def _out_of_turn(self) -> list[_Dependency]:
+        """The dependencies that end first, so that the unrelated ones stay open for a stream or a task."""
+        timings = [one.timing() for one in self._unfinished(only_early=True)]
+        timings += [entry.handle._core.setup.timing for entry in self.entries if entry.is_open()]
+        if any(timing.is_before_response for timing in timings):
+            return []
+        if (involved := self._involved()) and involved[0] is not self._dependencies[-len(involved)]:
+            timings[0].warn("a transaction commits before a later dependency has ended, which then cannot prevent that")
+        return involved
+
     async def before_response(self, kind: object, *_: object) -> None:
         """FastAPI itself ends the dependencies after an exception, before it makes a response."""
         # A stream or a task may go on with the transaction of one database, as it does without Covenant.
@@ -144,22 +139,30 @@ class Request:
         try:
             if not kind and self.is_unfinished(only_early):
                 self.is_ending, self.has_block = True, self.is_in_block()
-                for dependency in reversed(self._involved() if only_early else []):
-                    await dependency.stack.aclose()
+                for dependency in reversed(self._out_of_turn() if only_early else []):
+                    await self._end_early(dependency)
                 while self._dependencies and self.is_unfinished(only_early):
-                    await self._dependencies.pop().stack.aclose()
+                    await self._end_early(self._dependencies.pop())
             if not kind and only_early:
                 self.warn_of_late_commit()
         finally:
             self.is_ending, self.watched = False, set()
 
-    async def after_response(self, kind: object, *_: object) -> None:
-        """Commits what a stream or a background task has added to a session, and closes that."""
-        async with AsyncExitStack() as stack:
-            for close in self.closes.values():
-                stack.push_async_callback(close)
-            for commit in () if kind else self.commits.values():
-                await commit()
+    async def _end_early(self, dependency: _Dependency) -> None:
+        """Its sessions commit again and close where it would have ended, so that no later write is lost."""
+        earlier = {*self.closes.values(), *self.commits.values()}
+        try:
+            await dependency.stack.aclose()
+        finally:
+            for close in (one for one in self.closes.values() if one not in earlier):
+                dependency.stack.push_async_callback(close)
+            for commit in (one for one in reversed(self.commits.values()) if one not in earlier):
+                dependency.stack.push_async_exit(partial(_unless_failed, commit))
+
+
+async def _unless_failed(commit: Callable[[], Awaitable[None]], kind: object, *_: object) -> None:
+    if not kind:
+        await commit()
 
 
 def note_entered(entry: Entry) -> None:

@@ -53,7 +53,6 @@ async def _solve(solve: Any, *arguments: Any, **named: Any) -> Any:
     finally:
         request.is_solving = False
         del stack.enter_async_context
-        stack.push_async_exit(request.after_response)
     if is_generator and not solved.errors and request.is_unfinished(only_early=True):
         # All of this handler is a stream, and FastAPI may start that in another task at once.
         await scope["fastapi_function_astack"].aclose()

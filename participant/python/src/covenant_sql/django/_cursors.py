@@ -114,6 +114,7 @@ def _statement(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **name
     try:
         return _in_span(span, cursor, sql, lambda on: send(on, *arguments, **named))
     except DjangoError as error:
+        span.marks.has_spared |= not span.has_block(wrapper.alias)
         if span.core.state.follows_part:
             marked(error, reason_of(error), "partial")
         raise

@@ -23,8 +23,9 @@ from .._core.locked import holds_table_locks
 from .._core.scope import Scope
 from .._core.sources import Lease
 from .._core.state import log
+from .._core.timing import Timing
 from .._drivers import PostgresDriver, Status
-from .._fastapi.requests import Holder, Timing, note_unfinished
+from .._fastapi.requests import Holder, note_unfinished
 from ..errors import Aborted, Error, Misuse, marked
 from ._cursors import Cursor
 from ._direct import Direct

@@ -16,8 +16,8 @@ from .._core.current import binding, enclosing, outside
 from .._core.scope import Scope
 from .._core.sources import Lease, Source
 from .._core.state import State
+from .._core.timing import Timing
 from .._drivers import is_a
-from .._fastapi.requests import Timing
 from .._versions import check
 from ..errors import SetupError
 
@@ -53,8 +53,8 @@ class EngineSource(Source):
             raise SetupError("BAD_SOURCE", f"{why}; use one of {', '.join(DRIVERS)}")
         check(getattr(engine.dialect.loaded_dbapi, "__name__", engine.dialect.driver))
 
-    def choose_timing(self, is_before_response: bool) -> None:
-        GIVEN[self.engine.dialect].timing = Timing(is_before_response, is_known=True)
+    def choose_timing(self, timing: Timing) -> None:
+        GIVEN[self.engine.dialect].timing = timing
 
     async def lend(self, timeout: float) -> Lease:
         return await greenlet_spawn(self._lend) if self.is_async else self._lend()

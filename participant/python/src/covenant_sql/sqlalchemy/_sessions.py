@@ -18,8 +18,9 @@ from .._core.postgres import PostgresBranch
 from .._core.recording import ACTIVE
 from .._core.scope import Scope
 from .._core.state import ROLLED_BACK
+from .._core.timing import Timing
 from .._drivers import Commit, Status
-from .._fastapi.requests import Holder, Timing, note_unfinished
+from .._fastapi.requests import Holder, note_unfinished
 from ..errors import Aborted, Error, Misuse, marked
 from ._connections import Router, is_elsewhere
 from ._direct import Direct
@@ -113,7 +114,7 @@ class Part(Holder):
 
     def timing(self) -> Timing:
         """That of the engine which it has used last."""
-        return GIVEN[self._dialect].timing if self._dialect else Timing(is_known=True)
+        return GIVEN[self._dialect].timing if self._dialect else Timing(False)
 
     def needs_coordinator(self) -> bool:
         """Whether its commit may be more than that of one database."""
