@@ -18,7 +18,7 @@ from tree import RELEASES, ROOT, lay_out, remove_java_body
 
 LIST = Path(__file__).with_name("left-out.txt")
 REASONS = ("Private:", "Wrong result:", "Known break:")
-UNCOMPILED = " (does not compile)"
+UNCOMPILED, RACY = " (does not compile)", " (may pass)"
 LANGUAGES_AT_ONCE = 2
 LeftOut = dict[tuple[str, str], set[str]]
 """The names of tests, by release and suite."""
@@ -45,7 +45,8 @@ def say(text: str) -> None:
 
 def check(tree: Path, suite: str, listed: set[str]) -> list[str]:
     """Runs a suite, and returns what is wrong."""
-    listed = {test.removesuffix(UNCOMPILED) for test in listed}
+    must_fail = {test.removesuffix(UNCOMPILED) for test in listed if not test.endswith(RACY)}
+    listed = {test.removesuffix(UNCOMPILED).removesuffix(RACY) for test in listed}
     title, began = f"{tree.name} {suite}", time.monotonic()
     log = tree.with_name(f"{tree.name}-{suite.replace('/', '-')}.log")
     say(f"{title}: running, with its output in {log.relative_to(ROOT)}")
@@ -59,7 +60,7 @@ def check(tree: Path, suite: str, listed: set[str]) -> list[str]:
     counts = f"{sum(passed for _, passed in results)} passed, {len(failed & listed)} left out, {len(failed - listed)} failed"
     say(f"{title}: {counts} in {time.monotonic() - began:.0f} s")
     breaks = [f"BREAKS: {title} {name}" for name in sorted(failed - listed)]
-    return breaks + [f"listed, but did not fail: {title} {name}" for name in sorted(listed - failed)]
+    return breaks + [f"listed, but did not fail: {title} {name}" for name in sorted(must_fail - failed)]
 
 
 def check_in_turn(tree: Path, left_out: LeftOut, suites: list[str]) -> list[str]:
