@@ -62,7 +62,7 @@ def test_one_database_keeps_fastapis_order(app, database, way, fails):
 
 @pytest.mark.usefixtures("seats")
 @pytest.mark.parametrize("holder", ["session", "unmanaged", "connection"])
-@pytest.mark.parametrize("way", ["task", "stream", "generator"])
+@pytest.mark.parametrize("way", ["task", "stream", "generator", "complete"])
 @pytest.mark.parametrize("choice", [True, False, None])
 def test_the_application_chooses_whether_one_database_commits_before_the_response(caplog, holder, way, choice):
     api, seen = FastAPI(), []
@@ -80,7 +80,7 @@ def test_the_application_chooses_whether_one_database_commits_before_the_respons
         yield look()
 
     def order(tasks: BackgroundTasks):
-        return later(way, tasks, look)
+        return None if way == "complete" else later(way, tasks, look)
 
     api.post("/{item}", dependencies=[Depends(committing)])(generator if way == "generator" else order)
     with engines_of() as engines:
@@ -88,9 +88,10 @@ def test_the_application_chooses_whether_one_database_commits_before_the_respons
         covenant = Covenant(COORDINATOR, {"orders": engine}, commit_before_response=choice)
         if holder != "unmanaged":
             manage(covenant)
-        assert (statuses(api, "/0"), seen.pop(), "commit_before_response" in caplog.text) == ([200], [], False)
-        assert (statuses(api, "/1", "/2"), seen) == (([200, 500], [[1]]) if choice else ([200, 200], [[], [1]]))
-    assert (items(), caplog.text.count("commit_before_response")) == ([[1], []], choice is None)
+        assert (statuses(api, "/0"), "commit_before_response" in caplog.text) == ([200], False)
+        assert statuses(api, "/1", "/2") == [200, 500 if choice or way == "complete" else 200]
+    assert seen[1:] == ([] if way == "complete" else [[1]] if choice else [[], [1]])
+    assert (items(), caplog.text.count("commit_before_response")) == ([[1], []], choice is None and way != "complete")
 
 
 @pytest.mark.parametrize("choice", [True, False, None])
