@@ -119,6 +119,21 @@ def test_a_later_dependency_loses_no_write_and_can_veto_if_all_end_in_order(app,
     assert caplog.text.count("commit_before_response") == (choice is None)
 
 
+def test_a_tasks_write_commits_although_an_earlier_dependency_had_to_end_too(app):
+    def hidden():
+        with app.sessions() as session:
+            place(session, 1)
+            yield
+            session.commit()
+
+    @(api := FastAPI()).post("/", dependencies=[Depends(hidden)])
+    def order(tasks: BackgroundTasks, session=Depends(dependencies_of(app)["with_commit"])):
+        place(session, 2)
+        tasks.add_task(place, session, 3)
+
+    assert (statuses(api, "/"), items()) == ([200], [[1, 2, 3]] * 2)
+
+
 def test_a_tasks_write_commits_after_an_early_commit_of_one_database(app):
     api = FastAPI()
     with pytest.raises(SetupError, match="give False or True"):

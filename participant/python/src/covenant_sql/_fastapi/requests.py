@@ -142,7 +142,7 @@ class Request:
                 for dependency in reversed(self._out_of_turn() if only_early else []):
                     await self._end_early(dependency)
                 while self._dependencies and self.is_unfinished(only_early):
-                    await self._end_early(self._dependencies.pop())
+                    await self._end_early(self._dependencies[-1])
             if not kind and only_early:
                 self.warn_of_late_commit()
         finally:
@@ -150,6 +150,7 @@ class Request:
 
     async def _end_early(self, dependency: _Dependency) -> None:
         """Its sessions commit again and close where it would have ended, so that no later write is lost."""
+        self._dependencies.remove(dependency)
         earlier = {*self.closes.values(), *self.commits.values()}
         try:
             await dependency.stack.aclose()
