@@ -55,11 +55,14 @@ def _junit(reports: Iterable[Path], prefix: str = "") -> Results:
 
 def _pytest(directory: str, run: Run) -> Results:
     report = run.log.with_suffix(".xml")
+    report.unlink(missing_ok=True)
     # Logs refuse a tmpfs, which /tmp may be.
     with tempfile.TemporaryDirectory(dir="/var/tmp") as scratch:
         pytest = f"PYTHONPATH={Path(__file__).resolve().parent}", ROOT / "target/python/bin/python", "-m", "pytest"
         options = "--tb=short", "-p", "moved_modules", "--rootdir=tests", f"--basetemp={scratch}", f"--junitxml={report}"
         run.command("participant/python", *pytest, *options, directory, after_failed_test=1, servers=directory != "tests")
+    if not report.exists():
+        raise Unfinished("pytest crashed before its report")
     return _junit([report])
 
 
