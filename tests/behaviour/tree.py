@@ -49,6 +49,7 @@ def lay_out(release: str) -> Path:
     client = tree / "participant/java/client/pom.xml"
     client.write_text(client.read_text().replace("${project.basedir}/../../../proto", str(ROOT / "proto")))
     _upgrade(tree, release)
+    _import_moved_classes(tree)
     _keep_apart_in_cargo(tree, release)
     return tree
 
@@ -69,6 +70,12 @@ def _upgrade(tree: Path, release: str) -> None:
     version = re.findall(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[0]
     for pom in (*tree.glob("participant/java/**/pom.xml"), tree / "examples/java/pom.xml"):
         pom.write_text(pom.read_text().replace(f"<version>{release}<", f"<version>{version}<"))
+
+
+def _import_moved_classes(tree: Path) -> None:
+    """The starter's released tests use internal classes that were in their own package."""
+    for test in tree.glob("participant/java/spring-boot-starter/src/test/java/covenant/spring/*.java"):
+        test.write_text(test.read_text().replace("\nimport ", "\nimport covenant.spring.core.*;\nimport ", 1))
 
 
 def _keep_apart_in_cargo(tree: Path, release: str) -> None:

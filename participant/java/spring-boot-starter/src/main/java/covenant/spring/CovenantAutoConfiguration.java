@@ -5,10 +5,12 @@ import covenant.client.CovenantClient;
 import covenant.jta.Covenant;
 import covenant.jta.CovenantTransactionManager;
 import covenant.jta.http.CovenantFilter;
+import covenant.spring.core.Callbacks;
+import covenant.spring.core.Mode;
+import covenant.spring.core.PoolOrigin;
 import io.micrometer.core.instrument.FunctionCounter;
 import io.micrometer.core.instrument.binder.MeterBinder;
 import jakarta.servlet.DispatcherType;
-import java.util.List;
 import java.util.concurrent.atomic.LongAdder;
 import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.beans.factory.ObjectProvider;
@@ -25,20 +27,11 @@ import org.springframework.boot.jdbc.metadata.HikariDataSourcePoolMetadata;
 import org.springframework.boot.web.servlet.FilterRegistrationBean;
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.Bean;
-import org.springframework.context.annotation.Condition;
-import org.springframework.context.annotation.ConditionContext;
-import org.springframework.context.annotation.Conditional;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Import;
 import org.springframework.core.env.Environment;
-import org.springframework.core.type.AnnotatedTypeMetadata;
-import org.springframework.transaction.PlatformTransactionManager;
-import org.springframework.transaction.TransactionManager;
-import org.springframework.transaction.jta.JtaTransactionManager;
-import org.springframework.util.ClassUtils;
-import org.springframework.util.ReflectionUtils;
 
-/** Defines the transaction manager, the data sources, and what carries transactions over HTTP. */
+/** Defines the mode, the data sources, and what carries transactions over HTTP. */
 @AutoConfiguration(
     // The packages of Spring Boot 4, and those of Spring Boot 3.
     beforeName = {
@@ -51,15 +44,9 @@ import org.springframework.util.ReflectionUtils;
     })
 @ConditionalOnBooleanProperty(name = "spring.jta.enabled", matchIfMissing = true)
 @EnableConfigurationProperties({CovenantProperties.class, Wiring.class})
-@Import({DatabaseBeans.class, Processors.class, XaWrappers.class, Health.class})
+@Import({ModeSelector.class, DatabaseBeans.class, Processors.class, XaWrappers.class, Health.class})
 public final class CovenantAutoConfiguration {
   static final String COVENANT = "covenant";
-  static final String JPA = "org.springframework.orm.jpa.JpaTransactionManager";
-
-  private static final List<String> CUSTOMIZERS =
-      List.of(
-          "org.springframework.boot.transaction.autoconfigure.TransactionManagerCustomizers",
-          "org.springframework.boot.autoconfigure.transaction.TransactionManagerCustomizers");
 
   @Bean
   @ConditionalOnMissingBean
@@ -76,10 +63,16 @@ public final class CovenantAutoConfiguration {
     return new Pools(properties, environment);
   }
 
+  @Bean
+  static PoolOrigin covenantPoolOrigin(Environment environment) {
+    return Wiring.namesOwnPools(environment) ? PoolOrigin.APPLICATION : PoolOrigin.STARTER;
+  }
+
   @Bean(COVENANT)
   Covenant covenant(
       CovenantClient client,
       Pools pools,
+      Mode mode,
       CovenantProperties properties,
       Environment environment,
       ConfigurableListableBeanFactory beans) {
@@ -92,11 +85,7 @@ public final class CovenantAutoConfiguration {
       builder.lockTimeout(properties.lockTimeout());
     }
     Covenant covenant = builder.build();
-    if (Wiring.adoptsPools(environment)) {
-      covenant
-          .transactionManager()
-          .setConnectionHook(new LocalCalls(covenant.transactionManager()));
-    }
+    mode.start(covenant.transactionManager());
     pools.byName.forEach(
         (name, pool) -> {
           if (!DatabaseBeans.isReplaced(beans, name)) {
@@ -109,43 +98,6 @@ public final class CovenantAutoConfiguration {
   @Bean
   CovenantTransactionManager covenantTransactionManager(Covenant covenant) {
     return covenant.transactionManager();
-  }
-
-  /** An application that names its own pools keeps the managers that it had. */
-  static final class MakesAllPools implements Condition {
-    @Override
-    public boolean matches(ConditionContext context, AnnotatedTypeMetadata unused) {
-      return !Wiring.adoptsPools(context.getEnvironment());
-    }
-  }
-
-  @Bean
-  @Conditional(MakesAllPools.class)
-  @ConditionalOnMissingBean(PlatformTransactionManager.class)
-  JtaTransactionManager transactionManager(
-      CovenantTransactionManager transactions, ApplicationContext context) {
-    return jtaManager(transactions, context);
-  }
-
-  static JtaTransactionManager jtaManager(
-      CovenantTransactionManager transactions, ApplicationContext context) {
-    SpringTransactions spring = new SpringTransactions(transactions);
-    if (Wiring.adoptsPools(context.getEnvironment())) {
-      spring.behaveLikeLocalManagers(context);
-    }
-    for (String name : CUSTOMIZERS) {
-      if (ClassUtils.isPresent(name, null)) {
-        Class<?> type = ClassUtils.resolveClassName(name, null);
-        var customize = ClassUtils.getMethod(type, "customize", TransactionManager.class);
-        context
-            .getBeanProvider(type)
-            .ifAvailable(all -> ReflectionUtils.invokeMethod(customize, all, spring));
-      }
-    }
-    // A failed commit leaves nothing to roll back, and Spring would tell its listeners that an
-    // unknown outcome is a rollback.
-    spring.setRollbackOnCommitFailure(false);
-    return spring;
   }
 
   /** Spring Boot reads a pool's numbers from a field, which a proxy does not have. */

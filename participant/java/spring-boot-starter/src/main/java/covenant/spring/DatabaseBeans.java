@@ -63,7 +63,7 @@ final class DatabaseBeans implements ImportBeanDefinitionRegistrar {
 
   private void checkFirstDatabase(Set<String> withUrl) {
     if (!withUrl.isEmpty()
-        && !Wiring.adoptsPools(environment)
+        && !Wiring.namesOwnPools(environment)
         && environment.containsProperty("spring.datasource.url")) {
       throw new IllegalStateException(
           "the database of spring.datasource.url has no name; set covenant.primary to the name of"
@@ -82,7 +82,7 @@ final class DatabaseBeans implements ImportBeanDefinitionRegistrar {
     definition.addQualifier(new AutowireCandidateQualifier(Qualifier.class, database));
     definition.setPrimary(hasUrl && database.equals(properties.primary()));
     // Spring Boot overlooks such a bean, and so still defines the application's existing ones.
-    definition.setDefaultCandidate(definition.isPrimary() || !Wiring.adoptsPools(environment));
+    definition.setDefaultCandidate(definition.isPrimary() || !Wiring.namesOwnPools(environment));
     // A bean of the application may have the same qualifier.
     definition.setFallback(!hasUrl);
     // A test may leave out the application's own data source.

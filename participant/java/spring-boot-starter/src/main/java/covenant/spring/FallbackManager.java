@@ -1,10 +1,10 @@
 package covenant.spring;
 
 import covenant.jta.CovenantTransactionManager;
+import covenant.spring.core.Mode;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
-import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.jta.JtaTransactionManager;
@@ -27,8 +27,7 @@ import org.springframework.transaction.jta.JtaTransactionManager;
 final class FallbackManager {
   @Bean
   @ConditionalOnMissingBean(PlatformTransactionManager.class)
-  JtaTransactionManager transactionManager(
-      CovenantTransactionManager transactions, ApplicationContext context) {
-    return CovenantAutoConfiguration.jtaManager(transactions, context);
+  JtaTransactionManager transactionManager(CovenantTransactionManager transactions, Mode mode) {
+    return mode.newJtaManager(transactions);
   }
 }

@@ -2,8 +2,10 @@ package covenant.spring;
 
 import static org.springframework.jms.listener.DefaultMessageListenerContainer.CACHE_CONNECTION;
 
-import java.util.function.Supplier;
+import covenant.jta.CovenantTransactionManager;
+import covenant.spring.core.Mode;
 import org.springframework.beans.DirectFieldAccessor;
+import org.springframework.beans.factory.BeanFactory;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.jms.config.DefaultJmsListenerContainerFactory;
 import org.springframework.jms.listener.DefaultMessageListenerContainer;
@@ -20,25 +22,18 @@ import org.springframework.transaction.jta.JtaTransactionManager;
 final class JmsListeners implements BeanPostProcessor {
   static final String MANAGER = "transactionManager";
 
-  private final boolean adoptsPools;
-  private final OwnManagers managers;
+  private final BeanFactory beans;
+  private final boolean hasXaBroker;
 
-  /** Gives the manager for the listeners of an application that has kept its own, or null. */
-  private final Supplier<JtaTransactionManager> forListeners;
-
-  JmsListeners(
-      boolean adoptsPools, OwnManagers managers, Supplier<JtaTransactionManager> forListeners) {
-    this.managers = managers;
-    this.adoptsPools = adoptsPools;
-    this.forListeners = forListeners;
+  JmsListeners(BeanFactory beans, boolean hasXaBroker) {
+    this.beans = beans;
+    this.hasXaBroker = hasXaBroker;
   }
 
   @Override
   public Object postProcessBeforeInitialization(Object bean, String name) {
-    if (adoptsPools
-        && bean.getClass().getName().endsWith(".DefaultJmsListenerContainerFactoryConfigurer")) {
-      // Spring Boot would run each listener in a transaction, which only XA makes worthwhile.
-      new DirectFieldAccessor(bean).setPropertyValue(MANAGER, forListeners.get());
+    if (bean.getClass().getName().endsWith(".DefaultJmsListenerContainerFactoryConfigurer")) {
+      chooseManager(new DirectFieldAccessor(bean));
     } else if (bean instanceof DefaultJmsListenerContainerFactory factory && hasJta(bean)) {
       factory.setSessionTransacted(!joins(bean));
       // Spring commits a cached session before the databases.
@@ -50,6 +45,20 @@ final class JmsListeners implements BeanPostProcessor {
     return bean;
   }
 
+  private void chooseManager(DirectFieldAccessor configurer) {
+    Mode mode = beans.getBean(Mode.class);
+    if (!mode.listensLocally()) {
+      return;
+    }
+    if (!hasXaBroker) {
+      // Spring Boot would run each listener in a transaction, which only XA makes worthwhile.
+      configurer.setPropertyValue(MANAGER, null);
+    } else if (!beans.getBean(OwnManagers.class).isOurs(configurer.getPropertyValue(MANAGER))) {
+      configurer.setPropertyValue(
+          MANAGER, mode.newJtaManager(beans.getBean(CovenantTransactionManager.class)));
+    }
+  }
+
   private static boolean joins(Object bean) {
     return new DirectFieldAccessor(bean).getPropertyValue("connectionFactory")
         instanceof Senders.Joining;
@@ -57,6 +66,7 @@ final class JmsListeners implements BeanPostProcessor {
 
   private boolean hasJta(Object bean) {
     Object manager = new DirectFieldAccessor(bean).getPropertyValue(MANAGER);
-    return manager instanceof JtaTransactionManager || managers.isOurs(manager);
+    return manager instanceof JtaTransactionManager
+        || beans.getBean(OwnManagers.class).isOurs(manager);
   }
 }

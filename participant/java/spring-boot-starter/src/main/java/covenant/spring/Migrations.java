@@ -1,5 +1,6 @@
 package covenant.spring;
 
+import covenant.spring.core.Proxies;
 import java.sql.Connection;
 import java.util.Arrays;
 import java.util.List;

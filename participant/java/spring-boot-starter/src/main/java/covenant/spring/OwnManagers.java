@@ -1,7 +1,10 @@
 package covenant.spring;
 
 import covenant.jta.CovenantTransactionManager;
-import java.lang.reflect.Modifier;
+import covenant.spring.core.Mode;
+import covenant.spring.core.OwnManager;
+import covenant.spring.core.Routes;
+import covenant.spring.core.SpringTransactions;
 import java.util.Collections;
 import java.util.IdentityHashMap;
 import java.util.Set;
@@ -20,13 +23,12 @@ import org.springframework.transaction.support.ResourceTransactionManager;
  */
 final class OwnManagers implements BeanPostProcessor {
   private final ListableBeanFactory beans;
-  private final boolean adoptsPools;
+
   private final Set<Object> standIns =
       Collections.synchronizedSet(Collections.newSetFromMap(new IdentityHashMap<>()));
 
-  OwnManagers(ListableBeanFactory beans, boolean adoptsPools) {
+  OwnManagers(ListableBeanFactory beans) {
     this.beans = beans;
-    this.adoptsPools = adoptsPools;
   }
 
   /** Whether a manager begins Covenant's transactions. */
@@ -40,43 +42,26 @@ final class OwnManagers implements BeanPostProcessor {
   public Object postProcessAfterInitialization(Object bean, String name) {
     if (bean instanceof JtaTransactionManager own
         && own.getTransactionManager() instanceof CovenantTransactionManager transactions) {
-      SpringTransactions ours = new SpringTransactions(transactions);
+      SpringTransactions ours =
+          new SpringTransactions(transactions, beans.getBean(Mode.class).sessions());
       // A subclass has behaviour of its own, so it stays. The hooks that ours has set keep it
       // atomic.
-      return own.getClass() == JtaTransactionManager.class ? like(own, ours) : own;
+      return own.getClass() == JtaTransactionManager.class ? ours.withSettingsOf(own) : own;
     }
     DataSource source = bean instanceof ResourceTransactionManager ? dataSourceOf(bean) : null;
     if (!Routes.reachesCovenant(source)) {
       return bean;
     }
     Object resource = ((ResourceTransactionManager) bean).getResourceFactory();
-    boolean isDriven =
-        adoptsPools && !(SpringTransactions.HAS_JPA && EntityFactories.isJta(resource));
-    LocalManager local =
-        bean instanceof AbstractPlatformTransactionManager own
-            ? new LocalManager(own, source, resource, isDriven)
-            : null;
-    if (local == null
-        || (isDriven ? Modifier.isFinal(bean.getClass().getModifiers()) : !local.isPlain())) {
-      throw new IllegalStateException(
-          "with the transaction manager %s, the databases would commit separately; remove that bean%s"
-              .formatted(name, isDriven ? ", or let its class be extended" : ""));
+    if (!(bean instanceof AbstractPlatformTransactionManager own)) {
+      throw OwnManager.refusal(name, "remove that bean");
     }
-    SpringTransactions ours =
-        new SpringTransactions(beans.getBean(CovenantTransactionManager.class), local);
-    ours.behaveLikeLocalManagers(beans);
-    like(local.own(), ours);
-    return isDriven ? standIn(local.own(), ours) : ours;
-  }
-
-  private Object standIn(AbstractPlatformTransactionManager own, SpringTransactions ours) {
-    AbstractPlatformTransactionManager standIn = ours.local.standIn(ours);
-    standIn.setNestedTransactionAllowed(
-        own.isNestedTransactionAllowed() || ours.local.hasEntities());
-    // Spring would tell its listeners that an unknown outcome is a rollback.
-    standIn.setRollbackOnCommitFailure(false);
-    // Each method that fails must be heard of, because it may have sessions to close.
-    standIn.setGlobalRollbackOnParticipationFailure(true);
+    Object standIn =
+        beans
+            .getBean(Mode.class)
+            .adopt(
+                new OwnManager(name, own, source, resource),
+                beans.getBean(CovenantTransactionManager.class));
     standIns.add(standIn);
     return standIn;
   }
@@ -88,16 +73,5 @@ final class OwnManagers implements BeanPostProcessor {
             && properties.getPropertyValue("dataSource") instanceof DataSource source
         ? source
         : null;
-  }
-
-  private static SpringTransactions like(
-      AbstractPlatformTransactionManager own, SpringTransactions ours) {
-    ours.setTransactionSynchronization(own.getTransactionSynchronization());
-    ours.setDefaultTimeout(own.getDefaultTimeout());
-    ours.setValidateExistingTransaction(own.isValidateExistingTransaction());
-    ours.setGlobalRollbackOnParticipationFailure(own.isGlobalRollbackOnParticipationFailure());
-    ours.setFailEarlyOnGlobalRollbackOnly(own.isFailEarlyOnGlobalRollbackOnly());
-    ours.setTransactionExecutionListeners(own.getTransactionExecutionListeners());
-    return ours;
   }
 }

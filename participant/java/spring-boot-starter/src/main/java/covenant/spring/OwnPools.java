@@ -2,6 +2,8 @@ package covenant.spring;
 
 import covenant.jta.Covenant;
 import covenant.jta.CovenantDataSource;
+import covenant.spring.core.Proxies;
+import covenant.spring.core.Routes;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
@@ -111,7 +113,7 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
 
   @Override
   public void postProcessBeanFactory(ConfigurableListableBeanFactory unused) {
-    if (Wiring.adoptsPools(environment)) {
+    if (Wiring.namesOwnPools(environment)) {
       Qualifiers.add((DefaultListableBeanFactory) beans, databaseByBean, madePrimary);
     }
   }

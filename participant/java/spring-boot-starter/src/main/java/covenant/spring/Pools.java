@@ -31,7 +31,7 @@ final class Pools implements AutoCloseable {
   Pools(CovenantProperties properties, Environment environment) {
     Binder binder = Binder.get(environment);
     String first = properties.primary();
-    if (first == null && properties.databases().size() == 1 && !Wiring.adoptsPools(environment)) {
+    if (first == null && properties.databases().size() == 1 && !Wiring.namesOwnPools(environment)) {
       first = properties.databases().keySet().iterator().next();
     }
     for (String name : properties.databases().keySet()) {

@@ -1,6 +1,7 @@
 package covenant.spring;
 
 import covenant.jta.CovenantTransactionManager;
+import covenant.spring.core.SpringTransactions;
 import java.util.function.Supplier;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.beans.factory.config.BeanPostProcessor;
@@ -10,7 +11,6 @@ import org.springframework.beans.factory.support.RootBeanDefinition;
 import org.springframework.context.annotation.ImportBeanDefinitionRegistrar;
 import org.springframework.core.env.Environment;
 import org.springframework.core.type.AnnotationMetadata;
-import org.springframework.transaction.jta.JtaTransactionManager;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.function.SingletonSupplier;
 
@@ -32,25 +32,17 @@ final class Processors implements ImportBeanDefinitionRegistrar {
     Supplier<CovenantTransactionManager> transactions =
         SingletonSupplier.of(() -> beans.getBean(CovenantTransactionManager.class));
     define(registry, OwnPools.class, () -> new OwnPools(beans, environment));
-    define(
-        registry, OwnManagers.class, () -> new OwnManagers(beans, Wiring.adoptsPools(environment)));
+    define(registry, OwnManagers.class, () -> new OwnManagers(beans));
     define(
         registry, Senders.class, () -> new Senders(transactions, Wiring.of(environment).outside()));
-    if (has(CovenantAutoConfiguration.JPA)) {
-      define(
-          registry,
-          EntityFactories.class,
-          () -> new EntityFactories(beans, Wiring.adoptsPools(environment)));
+    if (SpringTransactions.HAS_JPA) {
+      define(registry, EntityFactories.class, () -> new EntityFactories(beans));
     }
     if (has("jakarta.jms.Session") && has("org.springframework.jms.core.JmsTemplate")) {
       define(
           registry,
           JmsListeners.class,
-          () ->
-              new JmsListeners(
-                  Wiring.adoptsPools(environment),
-                  beans.getBean(OwnManagers.class),
-                  () -> forListeners(transactions)));
+          () -> new JmsListeners(beans, Wiring.of(environment).broker() != null));
     }
     if (has("org.springframework.web.servlet.DispatcherServlet")) {
       define(registry, FailedRequests.class, FailedRequests::new);
@@ -61,15 +53,6 @@ final class Processors implements ImportBeanDefinitionRegistrar {
     if (has("liquibase.integration.spring.SpringLiquibase")) {
       define(registry, Migrations.OfLiquibase.class, Migrations.OfLiquibase::new);
     }
-  }
-
-  private JtaTransactionManager forListeners(Supplier<CovenantTransactionManager> transactions) {
-    if (Wiring.of(environment).broker() == null) {
-      return null;
-    }
-    SpringTransactions manager = new SpringTransactions(transactions.get());
-    manager.behaveLikeLocalManagers(beans);
-    return manager;
   }
 
   private static boolean has(String type) {

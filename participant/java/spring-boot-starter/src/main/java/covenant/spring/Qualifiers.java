@@ -1,5 +1,6 @@
 package covenant.spring;
 
+import covenant.spring.core.Proxies;
 import java.util.Map;
 import org.springframework.beans.factory.config.BeanDefinitionHolder;
 import org.springframework.beans.factory.config.DependencyDescriptor;

@@ -2,6 +2,7 @@ package covenant.spring;
 
 import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
+import covenant.spring.core.Proxies;
 import java.lang.reflect.Method;
 import java.lang.reflect.Proxy;
 import java.util.Set;

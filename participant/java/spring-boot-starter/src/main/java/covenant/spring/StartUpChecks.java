@@ -2,6 +2,8 @@ package covenant.spring;
 
 import covenant.jta.Covenant;
 import covenant.jta.CovenantDataSource;
+import covenant.spring.core.RawPools;
+import covenant.spring.core.Routes;
 import java.util.Collection;
 import java.util.List;
 import java.util.function.Predicate;
@@ -27,7 +29,7 @@ final class StartUpChecks implements SmartInitializingSingleton {
     Collection<CovenantDataSource> ours = covenant.dataSources();
     Wiring wiring = context.getBean(Wiring.class);
     if (ours.isEmpty() && (wiring.broker() == null || !dataSources.isEmpty())) {
-      if (dataSources.isEmpty() && Wiring.adoptsPools(context.getEnvironment())) {
+      if (dataSources.isEmpty() && Wiring.namesOwnPools(context.getEnvironment())) {
         // A test has left out the database.
         return;
       }
@@ -80,7 +82,7 @@ final class StartUpChecks implements SmartInitializingSingleton {
     String problem =
         "the statements of the data source %s would take effect at once, even inside a transaction; %s"
             .formatted(name, cure);
-    if (Wiring.adoptsPools(context.getEnvironment())) {
+    if (Wiring.namesOwnPools(context.getEnvironment())) {
       throw new IllegalStateException(problem);
     }
     // Such an application has given Covenant pools of its own, and may keep this one on purpose.

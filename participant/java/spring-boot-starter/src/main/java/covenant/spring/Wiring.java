@@ -10,6 +10,8 @@ import org.springframework.core.env.Environment;
 /**
  * The properties that say which of the application's own beans take part in transactions.
  *
+ * @param mode With 'local', the application keeps Spring's transaction managers. With 'jta', it
+ *     gets a JtaTransactionManager, as with Narayana.
  * @param beans The names of existing DataSource beans, each under the name of its agent. A pool
  *     that exists only inside a router is named as BEAN/KEY.
  * @param outside What may take effect at once, even inside a transaction: the names of DataSource
@@ -21,6 +23,7 @@ import org.springframework.core.env.Environment;
  */
 @ConfigurationProperties(CovenantProperties.PREFIX)
 record Wiring(
+    ModeSelector.Choice mode,
     @DefaultValue Map<String, String> beans,
     @DefaultValue Set<String> outside,
     @DefaultValue Set<String> xa,
@@ -35,11 +38,8 @@ record Wiring(
         .bindOrCreate(CovenantProperties.PREFIX, CovenantProperties.class);
   }
 
-  /**
-   * Whether the application has given its existing pools to Covenant. It was then written for
-   * Spring's local transaction managers, and keeps their behaviour.
-   */
-  static boolean adoptsPools(Environment environment) {
+  /** Whether the application has given its existing pools to Covenant. */
+  static boolean namesOwnPools(Environment environment) {
     CovenantProperties properties = properties(environment);
     return !of(environment).beans.isEmpty()
         || (properties.primary() != null

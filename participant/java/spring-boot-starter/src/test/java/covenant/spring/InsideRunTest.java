@@ -7,6 +7,7 @@ import com.zaxxer.hikari.HikariDataSource;
 import covenant.client.CovenantClient;
 import covenant.jta.AbortedException;
 import covenant.jta.Covenant;
+import covenant.spring.core.SpringTransactions;
 import covenant.testing.Servers;
 import java.io.IOException;
 import java.util.ArrayList;

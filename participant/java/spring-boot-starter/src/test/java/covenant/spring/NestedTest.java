@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import com.zaxxer.hikari.HikariDataSource;
 import covenant.client.CovenantClient;
 import covenant.jta.Covenant;
+import covenant.spring.core.SpringTransactions;
 import covenant.testing.Servers;
 import java.util.ArrayList;
 import java.util.List;

@@ -8,6 +8,8 @@ import covenant.jta.Block;
 import covenant.jta.Covenant;
 import covenant.jta.CovenantDataSource;
 import covenant.jta.CovenantTransactionManager;
+import covenant.spring.core.Routes;
+import covenant.spring.core.SpringTransactions;
 import covenant.testing.Servers;
 import java.io.IOException;
 import java.io.PrintWriter;

@@ -1,4 +1,4 @@
-package covenant.spring;
+package covenant.spring.core;
 
 import covenant.jta.ConnectionHook;
 import jakarta.persistence.EntityManager;
@@ -9,14 +9,14 @@ import org.hibernate.engine.spi.SharedSessionContractImplementor;
 import org.hibernate.resource.jdbc.spi.JdbcSessionOwner;
 
 /** The steps that JPA does not have. Only an application with Hibernate loads this class. */
-final class HibernateSessions {
+public final class HibernateSessions {
   private HibernateSessions() {}
 
   static boolean has(EntityManager entities) {
     return entities instanceof JdbcSessionOwner;
   }
 
-  static boolean followsJpa(EntityManager entities) {
+  public static boolean followsJpa(EntityManager entities) {
     return ((SharedSessionContractImplementor) entities)
         .getFactory()
         .getSessionFactoryOptions()
@@ -24,7 +24,7 @@ final class HibernateSessions {
   }
 
   /** Makes a call that reaches the connection, also through a lazy proxy. */
-  static void touch(EntityManager entities) {
+  public static void touch(EntityManager entities) {
     ((Session) entities).doWork(connection -> connection.isWrapperFor(ConnectionHook.class));
   }
 
@@ -37,12 +37,12 @@ final class HibernateSessions {
   }
 
   /** Flushes unless the session's mode forbids that. */
-  static void flush(EntityManager entities) {
+  public static void flush(EntityManager entities) {
     ((JdbcSessionOwner) entities).flushBeforeTransactionCompletion();
   }
 
   /** Does all that comes before a commit, and stops further flushes until the result runs. */
-  static Runnable writeAll(EntityManager entities) {
+  public static Runnable writeAll(EntityManager entities) {
     Session session = (Session) entities;
     FlushMode before = session.getHibernateFlushMode();
     ((JdbcSessionOwner) entities).beforeTransactionCompletion();
@@ -52,7 +52,7 @@ final class HibernateSessions {
   }
 
   /** JPA's own method leaves the collections and the results of queries. */
-  static void evictAll(EntityManagerFactory factory) {
+  public static void evictAll(EntityManagerFactory factory) {
     if (factory.getCache() instanceof org.hibernate.Cache cache) {
       cache.evictAllRegions();
     }

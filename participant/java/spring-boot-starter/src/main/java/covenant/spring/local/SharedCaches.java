@@ -1,6 +1,8 @@
-package covenant.spring;
+package covenant.spring.local;
 
 import covenant.jta.CovenantTransactionManager;
+import covenant.spring.core.BoundEntities;
+import covenant.spring.core.HibernateSessions;
 import jakarta.persistence.CacheRetrieveMode;
 import jakarta.persistence.CacheStoreMode;
 import jakarta.persistence.EntityManager;

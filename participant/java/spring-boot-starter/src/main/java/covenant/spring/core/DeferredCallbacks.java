@@ -1,4 +1,4 @@
-package covenant.spring;
+package covenant.spring.core;
 
 import jakarta.transaction.TransactionSynchronizationRegistry;
 import java.util.List;

@@ -1,6 +1,5 @@
-package covenant.spring;
+package covenant.spring.core;
 
-import covenant.jta.CovenantTransactionManager;
 import jakarta.transaction.Status;
 import jakarta.transaction.Synchronization;
 import java.util.List;
@@ -18,7 +17,8 @@ import org.springframework.transaction.support.TransactionSynchronizationUtils;
  * EntityManager is left that would keep a nested transaction from beginning.
  */
 final class RunScope implements TransactionSynchronization {
-  private final Runnable resumeOuter = Callbacks.suspendAll();
+  private final SpringTransactions spring;
+  private final Runnable resumeOuter;
   private boolean isCompleting;
 
   /** The outermost {@code @Transactional} method that is running, or null. */
@@ -26,18 +26,21 @@ final class RunScope implements TransactionSynchronization {
 
   private Callbacks ofMethod;
 
-  private RunScope() {}
+  private RunScope(SpringTransactions spring) {
+    this.spring = spring;
+    resumeOuter = Callbacks.suspendWith(spring.sessions);
+  }
 
   /** The result ends the scope with the transaction. */
-  static Synchronization begin(CovenantTransactionManager transactions) {
-    RunScope scope = new RunScope();
+  static Synchronization begin(SpringTransactions spring) {
+    RunScope scope = new RunScope(spring);
     TransactionSynchronizationManager.initSynchronization();
     TransactionSynchronizationManager.setActualTransactionActive(true);
     TransactionSynchronizationManager.registerSynchronization(scope);
     TransactionSynchronizationManager.registerSynchronization(RawPools.WATCH);
     scope.resume();
     try {
-      SpringTransactions.joinOpenSessions();
+      spring.joinOpenSessions();
     } catch (RuntimeException e) {
       scope.end(Status.STATUS_ROLLEDBACK);
       throw e;
@@ -45,7 +48,7 @@ final class RunScope implements TransactionSynchronization {
     return new Synchronization() {
       @Override
       public void beforeCompletion() {
-        SpringTransactions.joinUnpreparedSessions(transactions);
+        spring.sessions.joinUnprepared(spring.transactions);
         TransactionSynchronizationUtils.triggerBeforeCommit(false);
         scope.releaseSessions();
       }
@@ -81,7 +84,7 @@ final class RunScope implements TransactionSynchronization {
   void enter(TransactionStatus status, TransactionDefinition definition) {
     ofMethod = new Callbacks();
     // An EntityManager that outlives a read-only method would never flush again if it joined there.
-    SpringTransactions.joinOpenSessions();
+    spring.joinOpenSessions();
     method = status;
     TransactionSynchronizationManager.setCurrentTransactionName(definition.getName());
     TransactionSynchronizationManager.setCurrentTransactionReadOnly(definition.isReadOnly());

@@ -1,7 +1,9 @@
-package covenant.spring;
+package covenant.spring.local;
 
 import covenant.jta.ConnectionHook.Owner;
 import covenant.jta.CovenantTransaction;
+import covenant.spring.core.BoundEntities;
+import covenant.spring.core.OwnManager;
 import jakarta.transaction.Status;
 import java.sql.SQLException;
 import java.util.ArrayDeque;
@@ -25,7 +27,7 @@ final class Part {
   /** The parts of a thread, from the innermost one outwards. */
   private record Stack(List<Part> parts) {}
 
-  final LocalManager manager;
+  final OwnManager manager;
   final TransactionDefinition definition;
   final CovenantTransaction transaction;
   final boolean isRoot;
@@ -43,7 +45,7 @@ final class Part {
   private boolean isDetached;
 
   Part(
-      LocalManager manager,
+      OwnManager manager,
       TransactionDefinition definition,
       CovenantTransaction transaction,
       boolean isRoot) {
@@ -76,7 +78,7 @@ final class Part {
   }
 
   /** The part in which a method of this manager takes part, or null if it needs a new one. */
-  static Part of(LocalManager manager) {
+  static Part of(OwnManager manager) {
     List<Part> parts = list();
     for (Part part : parts) {
       if (part.manager.resource() == manager.resource()
@@ -100,19 +102,16 @@ final class Part {
   /** Lets the manager open its sessions. */
   void begin() {
     hasOlderEntities = TransactionSynchronizationManager.hasResource(manager.resource());
-    Object opened = manager.transaction();
+    Object opened = Step.GET_TRANSACTION.run(manager);
     LocalCalls.begin(
-        isRoot ? Owner.ROOT : Owner.GUEST, () -> manager.step("doBegin", opened, definition));
+        isRoot ? Owner.ROOT : Owner.GUEST, () -> Step.BEGIN.run(manager, opened, definition));
     local = opened;
     holder = TransactionSynchronizationManager.getResource(manager.source());
   }
 
   /** Lets the manager begin Spring's list of callbacks, and publish its modes. */
   void prepareSynchronization() {
-    manager.step(
-        "prepareSynchronization",
-        LocalManager.status(local == null ? this : local, definition),
-        definition);
+    Step.PREPARE_SYNCHRONIZATION.run(manager, Step.status(local, definition), definition);
   }
 
   /** A lazy proxy holds the root's mode back, and it is too late once others use the database. */
@@ -140,9 +139,9 @@ final class Part {
   }
 
   /** Runs a template method that takes the transaction's status, such as doCommit. */
-  void run(String step) {
+  void run(Step step) {
     if (local != null) {
-      manager.step(step, LocalManager.status(local, definition));
+      step.run(manager, Step.status(local, definition));
     }
   }
 
@@ -165,7 +164,7 @@ final class Part {
   void close() {
     try {
       if (local != null) {
-        manager.step("doCleanupAfterCompletion", local);
+        Step.CLEAN_UP.run(manager, local);
       }
     } finally {
       forget();
@@ -183,7 +182,7 @@ final class Part {
           Stream.of(manager.resource(), manager.source()).map(Part::setAside).toList();
       try {
         resume.run();
-        manager.step("doCleanupAfterCompletion", opened);
+        Step.CLEAN_UP.run(manager, opened);
       } finally {
         others.forEach(Runnable::run);
       }
@@ -208,9 +207,9 @@ final class Part {
     if (isDetached) {
       return setAside(manager.source());
     }
-    Object bound = manager.transaction();
-    Object sessions = manager.step("doSuspend", bound);
-    return () -> manager.step("doResume", bound, sessions);
+    Object bound = Step.GET_TRANSACTION.run(manager);
+    Object sessions = Step.SUSPEND.run(manager, bound);
+    return () -> Step.RESUME.run(manager, bound, sessions);
   }
 
   /** Takes parts and their sessions off the thread. The result puts them back. */
@@ -228,9 +227,5 @@ final class Part {
       resumes.forEach(Runnable::run);
       setAll(before);
     };
-  }
-
-  static Runnable suspendAll() {
-    return suspend(part -> true);
   }
 }

@@ -1,4 +1,4 @@
-package covenant.spring;
+package covenant.spring.core;
 
 import covenant.jta.CovenantDataSource;
 import java.sql.SQLException;
@@ -11,26 +11,26 @@ import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 
 /** Follows a data source through Spring's proxies and routers to its pools. */
-final class Routes {
+public final class Routes {
   private Routes() {}
 
   /** Whether all connections of a data source come from Covenant. */
-  static boolean takesPart(DataSource source) {
+  public static boolean takesPart(DataSource source) {
     List<DataSource> pools = poolsOf(source);
     return !pools.isEmpty() && pools.stream().allMatch(Routes::isOurs);
   }
 
   /** Whether some do, as behind a router with a replica. */
-  static boolean reachesCovenant(DataSource source) {
+  public static boolean reachesCovenant(DataSource source) {
     return poolsOf(source).stream().anyMatch(Routes::isOurs);
   }
 
-  static boolean isRouter(DataSource source) {
+  public static boolean isRouter(DataSource source) {
     return routerIn(source) != null;
   }
 
   /** The router that a data source is or wraps, or null. */
-  static AbstractRoutingDataSource routerIn(DataSource source) {
+  public static AbstractRoutingDataSource routerIn(DataSource source) {
     return plain(source) instanceof AbstractRoutingDataSource router
         ? router
         : plain(source) instanceof DelegatingDataSource wrapper
@@ -38,7 +38,7 @@ final class Routes {
             : null;
   }
 
-  static List<DataSource> poolsOf(DataSource source) {
+  public static List<DataSource> poolsOf(DataSource source) {
     if (source == null) {
       return List.of();
     }
@@ -64,7 +64,7 @@ final class Routes {
         : Objects.requireNonNullElse(AopProxyUtils.getSingletonTarget(source), source);
   }
 
-  static boolean isOurs(DataSource pool) {
+  public static boolean isOurs(DataSource pool) {
     try {
       return pool.isWrapperFor(CovenantDataSource.class);
     } catch (SQLException | RuntimeException e) {

@@ -1,6 +1,7 @@
-package covenant.spring;
+package covenant.spring.local;
 
 import covenant.jta.ConnectionHook;
+import covenant.jta.ConnectionHook.Owner;
 import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
 import java.sql.Connection;
@@ -74,7 +75,7 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
 
   @Override
   public Owner ownerOf(Predicate<Connection> isIt) {
-    SpringTransactions.joinUnpreparedSessions(transactions);
+    LocalSessions.ALL.joinUnprepared(transactions);
     return isBound(isIt)
         ? Owner.GUEST
         : Part.all()

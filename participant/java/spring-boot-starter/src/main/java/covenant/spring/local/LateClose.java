@@ -1,5 +1,6 @@
-package covenant.spring;
+package covenant.spring.local;
 
+import covenant.spring.core.Callbacks;
 import jakarta.persistence.EntityManager;
 import org.springframework.orm.jpa.EntityManagerFactoryUtils;
 import org.springframework.transaction.support.ResourceHolderSynchronization;

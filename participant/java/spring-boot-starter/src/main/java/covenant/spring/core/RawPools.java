@@ -1,4 +1,4 @@
-package covenant.spring;
+package covenant.spring.core;
 
 import java.util.Collections;
 import java.util.Set;
@@ -12,14 +12,14 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * Warns once of each pool that does not take part in transactions and was used in one. Spring binds
  * such a pool's connection to the thread until the transaction ends, which makes the use visible.
  */
-enum RawPools implements TransactionSynchronization {
+public enum RawPools implements TransactionSynchronization {
   WATCH;
 
   private static final Set<DataSource> KNOWN =
       Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
 
   /** The application has allowed this pool, or has been warned of it. */
-  static void ignore(DataSource pool) {
+  public static void ignore(DataSource pool) {
     KNOWN.add(pool);
   }
 

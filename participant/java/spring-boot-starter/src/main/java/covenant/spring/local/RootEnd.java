@@ -1,11 +1,9 @@
-package covenant.spring;
+package covenant.spring.local;
 
-import covenant.jta.AbortedException;
-import covenant.jta.Effect;
+import covenant.spring.core.CommitErrors;
 import jakarta.transaction.Status;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.util.Set;
 import java.util.function.Predicate;
 import org.springframework.dao.DataAccessException;
 import org.springframework.transaction.UnexpectedRollbackException;
@@ -15,9 +13,6 @@ import org.springframework.transaction.UnexpectedRollbackException;
  * manager commits its connection, which is after its flush and before it updates its caches.
  */
 final class RootEnd implements LocalCalls.Ending {
-  private static final Set<String> REFUSED_COMMIT =
-      Set.of("CONFLICT", "DEADLOCK", "DATABASE_ERROR");
-
   private final Part root;
   private final Runnable commitAll;
   private final Runnable rollBackAll;
@@ -56,11 +51,12 @@ final class RootEnd implements LocalCalls.Ending {
 
   private void commitThroughManager() {
     try {
-      LocalCalls.end(this, () -> root.run("doCommit"));
+      LocalCalls.end(this, () -> root.run(Step.COMMIT));
       // A lazy connection that nobody has used passes no commit on.
       endAll(true);
     } catch (RuntimeException e) {
-      if (failure == null || (e instanceof DataAccessException && refusalIn(failure) != null)) {
+      if (failure == null
+          || (e instanceof DataAccessException && CommitErrors.refusalIn(failure) != null)) {
         throw e;
       }
     } finally {
@@ -70,7 +66,7 @@ final class RootEnd implements LocalCalls.Ending {
 
   void rollBack() {
     try {
-      LocalCalls.end(this, () -> root.run("doRollback"));
+      LocalCalls.end(this, () -> root.run(Step.ROLLBACK));
     } finally {
       endAll(false);
     }
@@ -83,7 +79,7 @@ final class RootEnd implements LocalCalls.Ending {
     }
     endAll(commits);
     if (commits && failure != null) {
-      SQLException refusal = refusalIn(failure);
+      SQLException refusal = CommitErrors.refusalIn(failure);
       throw refusal != null ? refusal : new SQLException(failure.getMessage(), failure);
     }
     return true;
@@ -100,25 +96,5 @@ final class RootEnd implements LocalCalls.Ending {
     } catch (RuntimeException e) {
       failure = e;
     }
-  }
-
-  /** The database's own error with Covenant's reason, if it has refused the commit. Else null. */
-  static SQLException refusalIn(Throwable error) {
-    AbortedException aborted = abortIn(error);
-    return aborted != null
-            && aborted.getCause() instanceof SQLException cause
-            && REFUSED_COMMIT.contains(aborted.code())
-        ? new SQLException(cause.getMessage(), cause.getSQLState(), cause.getErrorCode(), aborted)
-        : null;
-  }
-
-  /** Null unless nothing took effect. */
-  static AbortedException abortIn(Throwable error) {
-    for (Throwable cause = error; cause != null; cause = cause.getCause()) {
-      if (cause instanceof AbortedException aborted) {
-        return aborted.effect() == Effect.NOTHING ? aborted : null;
-      }
-    }
-    return null;
   }
 }

@@ -1,4 +1,4 @@
-package covenant.spring;
+package covenant.spring.core;
 
 import covenant.jta.CovenantTransactionManager;
 import java.util.ArrayList;
@@ -17,14 +17,14 @@ import org.springframework.transaction.support.TransactionSynchronizationUtils;
  * Spring keeps one list of callbacks for a whole transaction. This remembers the list at one
  * moment, and finds those that a part of the transaction has added since.
  */
-final class Callbacks {
+public final class Callbacks {
   /** How many callbacks in this process have failed after their transaction's commit. */
-  static final LongAdder FAILURES = new LongAdder();
+  public static final LongAdder FAILURES = new LongAdder();
 
   private final List<TransactionSynchronization> before =
       TransactionSynchronizationManager.getSynchronizations();
 
-  List<TransactionSynchronization> added() {
+  public List<TransactionSynchronization> added() {
     Set<TransactionSynchronization> old = Collections.newSetFromMap(new IdentityHashMap<>());
     old.addAll(before);
     return TransactionSynchronizationManager.getSynchronizations().stream()
@@ -33,7 +33,7 @@ final class Callbacks {
   }
 
   /** Lets the added ones release their sessions, takes them off the thread, and returns them. */
-  List<TransactionSynchronization> takeAdded() {
+  public List<TransactionSynchronization> takeAdded() {
     RawPools.warnOfUsed();
     List<TransactionSynchronization> added = added();
     replaceWith(added);
@@ -50,7 +50,7 @@ final class Callbacks {
     }
   }
 
-  static void replace(TransactionSynchronization old, TransactionSynchronization next) {
+  public static void replace(TransactionSynchronization old, TransactionSynchronization next) {
     replaceWith(
         TransactionSynchronizationManager.getSynchronizations().stream()
             .map(one -> one == old ? next : one)
@@ -93,17 +93,17 @@ final class Callbacks {
   }
 
   /** Takes the sessions of the application's managers off the thread too. */
-  static Runnable suspendAll() {
+  static Runnable suspendWith(Sessions sessions) {
     Runnable resumeCallbacks = suspend();
-    Runnable resumeParts = Part.suspendAll();
+    Runnable resumeSessions = sessions.suspend();
     return () -> {
-      resumeParts.run();
+      resumeSessions.run();
       resumeCallbacks.run();
     };
   }
 
   /** Keeps the callbacks of a method that has ended until the thread's transaction ends. */
-  static void awaitOutcome(
+  public static void awaitOutcome(
       CovenantTransactionManager transactions, List<TransactionSynchronization> callbacks) {
     if (callbacks.isEmpty()) {
       return;

@@ -1,4 +1,4 @@
-package covenant.spring;
+package covenant.spring.core;
 
 import covenant.jta.NestingHook;
 import org.springframework.transaction.support.TransactionSynchronization;
@@ -22,8 +22,8 @@ final class SpringChild implements NestingHook.Child {
    * No way of sharing an EntityManager with a child is safe. Without a clear after the abort, it
    * writes the child's changes later. With one, it silently loses the parent's later changes.
    */
-  static NestingHook.Child begin() {
-    Part.all().forEach(Part::makeRoomForChild);
+  static NestingHook.Child begin(Sessions sessions) {
+    sessions.makeRoomForChild();
     if (TransactionSynchronizationManager.getResourceMap().keySet().stream()
         .anyMatch(key -> Proxies.is(key, FACTORY))) {
       throw new IllegalStateException(REFUSAL);

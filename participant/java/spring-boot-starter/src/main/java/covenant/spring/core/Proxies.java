@@ -1,4 +1,4 @@
-package covenant.spring;
+package covenant.spring.core;
 
 import java.lang.reflect.Modifier;
 import java.util.Arrays;
@@ -8,11 +8,11 @@ import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.util.ClassUtils;
 
 /** Intercepts the calls to a bean of the application. */
-final class Proxies {
+public final class Proxies {
   private Proxies() {}
 
   /** The proxy keeps the bean's class if it can, because the application may inject it by that. */
-  static Object around(Object bean, MethodInterceptor interceptor) {
+  public static Object around(Object bean, MethodInterceptor interceptor) {
     ProxyFactory proxy = new ProxyFactory(bean);
     int modifiers = bean.getClass().getModifiers();
     proxy.setProxyTargetClass(Modifier.isPublic(modifiers) && !Modifier.isFinal(modifiers));
@@ -21,7 +21,7 @@ final class Proxies {
   }
 
   /** Marks the advice of a pool that takes part in transactions. */
-  interface OfPool extends MethodInterceptor {}
+  public interface OfPool extends MethodInterceptor {}
 
   static boolean isOurs(Object bean) {
     return bean instanceof Advised proxy
@@ -29,7 +29,7 @@ final class Proxies {
   }
 
   /** It goes by name, because the application may not have that library. */
-  static boolean is(Object bean, String type) {
+  public static boolean is(Object bean, String type) {
     return ClassUtils.getAllInterfacesAsSet(bean).stream().anyMatch(one -> is(one, type));
   }
 

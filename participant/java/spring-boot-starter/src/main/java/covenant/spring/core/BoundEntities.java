@@ -1,7 +1,9 @@
-package covenant.spring;
+package covenant.spring.core;
 
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
+import jakarta.persistence.spi.PersistenceUnitInfo;
+import java.util.List;
 import org.springframework.dao.support.DataAccessUtils;
 import org.springframework.orm.jpa.EntityManagerFactoryInfo;
 import org.springframework.orm.jpa.EntityManagerFactoryUtils;
@@ -9,30 +11,31 @@ import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.EntityManagerProxy;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
 
 /** The EntityManager that Spring has bound to the thread for a factory. */
-final class BoundEntities {
-  static final boolean HAS_HIBERNATE = ClassUtils.isPresent("org.hibernate.Session", null);
+public final class BoundEntities {
+  public static final boolean HAS_HIBERNATE = ClassUtils.isPresent("org.hibernate.Session", null);
 
   private BoundEntities() {}
 
   /** The provider's own object, or null if the thread has none. */
-  static EntityManager of(Object factory) {
+  public static EntityManager of(Object factory) {
     return TransactionSynchronizationManager.getResource(factory)
             instanceof EntityManagerHolder open
         ? withoutProxy(open.getEntityManager())
         : null;
   }
 
-  static EntityManager withoutProxy(EntityManager entities) {
+  public static EntityManager withoutProxy(EntityManager entities) {
     return entities instanceof EntityManagerProxy proxy ? proxy.getTargetEntityManager() : entities;
   }
 
-  static boolean isHibernates(EntityManager entities) {
+  public static boolean isHibernates(EntityManager entities) {
     return HAS_HIBERNATE && HibernateSessions.has(entities);
   }
 
-  static boolean isBound(EntityManager entities) {
+  public static boolean isBound(EntityManager entities) {
     return TransactionSynchronizationManager.getResourceMap().keySet().stream()
         .anyMatch(key -> of(key) == entities);
   }
@@ -58,7 +61,7 @@ final class BoundEntities {
   }
 
   /** Whether the thread's EntityManager of a JPA factory is known to have no entity. */
-  static boolean isEmpty(Object factory) {
+  public static boolean isEmpty(Object factory) {
     EntityManager entities = of(factory);
     return factory instanceof EntityManagerFactoryInfo
         && isHibernates(entities)
@@ -79,8 +82,35 @@ final class BoundEntities {
     }
   }
 
-  static boolean mayBeDirty(Object factory) {
+  public static boolean mayBeDirty(Object factory) {
     EntityManager entities = of(factory);
     return entities != null && (!isHibernates(entities) || HibernateSessions.isDirty(entities));
+  }
+
+  public static boolean isJta(Object factory) {
+    return factory instanceof EntityManagerFactoryInfo info
+        && info.getPersistenceUnitInfo() != null
+        && isJta(info.getPersistenceUnitInfo());
+  }
+
+  /** The method's return type differs between the versions of JPA. */
+  private static boolean isJta(PersistenceUnitInfo unit) {
+    var type = ClassUtils.getMethod(PersistenceUnitInfo.class, "getTransactionType");
+    return String.valueOf(ReflectionUtils.invokeMethod(type, unit)).equals("JTA");
+  }
+
+  /**
+   * Joins the entity managers that are older than the transaction, as with open-in-view. Spring
+   * does that only at their next call, and a change to a loaded entity needs no call.
+   *
+   * @param withHibernates whether to include those of Hibernate's own kind of factory
+   */
+  static void joinOpen(boolean withHibernates) {
+    for (Object key : List.copyOf(TransactionSynchronizationManager.getResourceMap().keySet())) {
+      if (key instanceof EntityManagerFactory factory
+          && (withHibernates || key instanceof EntityManagerFactoryInfo)) {
+        EntityManagerFactoryUtils.getTransactionalEntityManager(factory);
+      }
+    }
   }
 }

@@ -1,8 +1,12 @@
-package covenant.spring;
+package covenant.spring.local;
 
 import covenant.jta.ConnectionHook;
 import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
+import covenant.spring.core.BoundEntities;
+import covenant.spring.core.Callbacks;
+import covenant.spring.core.HibernateSessions;
+import covenant.spring.core.Proxies;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityTransaction;
 import jakarta.persistence.RollbackException;

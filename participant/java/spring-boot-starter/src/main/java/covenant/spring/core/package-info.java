@@ -1,0 +1,2 @@
+/** What both modes share. This package is internal, and may change in any release. */
+package covenant.spring.core;

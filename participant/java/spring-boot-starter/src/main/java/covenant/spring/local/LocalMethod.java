@@ -1,0 +1,55 @@
+package covenant.spring.local;
+
+import covenant.spring.core.Method;
+import covenant.spring.core.OwnManager;
+import jakarta.transaction.UserTransaction;
+import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.transaction.SavepointManager;
+
+/** A method of a local manager. As without Covenant, its savepoints are those of one database. */
+final class LocalMethod extends Method implements SavepointManager {
+  private final OwnManager manager;
+
+  /** The part in which it works. It is null until the method has begun. */
+  Part part;
+
+  LocalMethod(UserTransaction transaction, OwnManager manager) {
+    super(transaction);
+    this.manager = manager;
+  }
+
+  @Override
+  public boolean isRollbackOnly() {
+    return super.isRollbackOnly() || (part != null && part.isRollbackOnly());
+  }
+
+  @Override
+  public void flush() {
+    if (part != null) {
+      part.flush();
+    }
+    super.flush();
+  }
+
+  private SavepointManager savepoints() {
+    // This binds a connection if the method only shares its caller's sessions.
+    DataSourceUtils.releaseConnection(
+        DataSourceUtils.getConnection(manager.source()), manager.source());
+    return (SavepointManager) Step.GET_TRANSACTION.run(manager);
+  }
+
+  @Override
+  public Object createSavepoint() {
+    return savepoints().createSavepoint();
+  }
+
+  @Override
+  public void rollbackToSavepoint(Object savepoint) {
+    savepoints().rollbackToSavepoint(savepoint);
+  }
+
+  @Override
+  public void releaseSavepoint(Object savepoint) {
+    savepoints().releaseSavepoint(savepoint);
+  }
+}
