@@ -23,6 +23,9 @@
     <artemis.group>org.apache.artemis</artemis.group>
     <batch-starter>spring-boot-starter-batch-jdbc</batch-starter>
     <mybatis-starter.version>4.1.0</mybatis-starter.version>
+    <narayana-starter.version>4.0.0</narayana-starter.version>
+    <dynamic-starter>dynamic-datasource-spring-boot4-starter</dynamic-starter>
+    <dynamic-starter.version>4.5.0</dynamic-starter.version>
   </properties>
 
   <dependencies>
@@ -90,6 +93,26 @@
       <groupId>com.alibaba</groupId>
       <artifactId>druid</artifactId>
       <version>1.2.28</version>
+    </dependency>
+    <dependency>
+      <groupId>com.baomidou</groupId>
+      <artifactId>${dynamic-starter}</artifactId>
+      <version>${dynamic-starter.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>dev.snowdrop</groupId>
+      <artifactId>narayana-spring-boot-starter</artifactId>
+      <version>${narayana-starter.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>io.agroal</groupId>
+      <artifactId>agroal-pool</artifactId>
+      <version>3.2.1</version>
+    </dependency>
+    <dependency>
+      <groupId>io.agroal</groupId>
+      <artifactId>agroal-narayana</artifactId>
+      <version>3.2.1</version>
     </dependency>
     <dependency>
       <groupId>com.mysql</groupId>

@@ -17,6 +17,9 @@
     <artemis.group>org.apache.activemq</artemis.group>
     <batch-starter>spring-boot-starter-batch</batch-starter>
     <mybatis-starter.version>3.0.5</mybatis-starter.version>
+    <narayana-starter.version>3.5.0</narayana-starter.version>
+    <dynamic-starter>dynamic-datasource-spring-boot3-starter</dynamic-starter>
+    <dynamic-starter.version>4.3.1</dynamic-starter.version>
   </properties>
 
   <dependencies>

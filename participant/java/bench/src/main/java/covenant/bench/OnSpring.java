@@ -39,6 +39,7 @@ final class OnSpring extends Application {
     properties.put("spring.datasource.url", Databases.url(database));
     properties.put("spring.datasource.hikari.maximum-pool-size", size);
     if (hasCovenant) {
+      properties.put("covenant.mode", "local");
       properties.put("covenant.primary", database);
     } else {
       properties.put("spring.autoconfigure.exclude", "covenant.spring.CovenantAutoConfiguration");

@@ -14,6 +14,7 @@ import jakarta.transaction.UserTransaction;
 import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
+import java.util.function.Consumer;
 import java.util.function.Supplier;
 
 /**
@@ -44,7 +45,20 @@ public final class CovenantTransactionManager
           "this thread is in " + open + "; suspend it to begin another one");
     }
     Core core = Core.begin(setup, System.currentTimeMillis(), limits());
-    bind(new CovenantTransaction(this, core, false));
+    CovenantTransaction transaction = new CovenantTransaction(this, core, false);
+    bind(transaction);
+    tellFramework(transaction, ThreadHook::begunThroughJta);
+  }
+
+  private void tellFramework(CovenantTransaction begun, Consumer<ThreadHook> tell) {
+    if (threadHook != null) {
+      try {
+        tell.accept(threadHook);
+      } catch (RuntimeException | Error e) {
+        abandon(begun);
+        throw e;
+      }
+    }
   }
 
   Limits limits() {
@@ -118,14 +132,7 @@ public final class CovenantTransactionManager
     beforeRun.run();
     CovenantTransaction transaction = new CovenantTransaction(this, core.get(), true);
     bind(transaction);
-    if (threadHook != null) {
-      try {
-        transaction.register(threadHook.begin(), false);
-      } catch (RuntimeException | Error e) {
-        abandon(transaction);
-        throw e;
-      }
-    }
+    tellFramework(transaction, hook -> transaction.register(hook.begin(), false));
     return transaction;
   }
 

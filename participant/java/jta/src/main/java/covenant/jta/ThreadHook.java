@@ -10,6 +10,9 @@ public interface ThreadHook {
   /** {@code run} or a joined request has begun a transaction. The result is told of its end. */
   Synchronization begin();
 
+  /** The application or a framework has begun a transaction through JTA. */
+  default void begunThroughJta() {}
+
   /** The thread's transaction is about to be suspended. The result runs when it is resumed. */
   Runnable suspend();
 

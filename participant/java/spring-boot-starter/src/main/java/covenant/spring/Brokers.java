@@ -15,6 +15,7 @@ import org.messaginghub.pooled.jms.JmsPoolXAConnectionFactory;
 import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.beans.factory.DisposableBean;
 import org.springframework.beans.factory.SmartInitializingSingleton;
+import org.springframework.beans.factory.support.SimpleInstantiationStrategy;
 import org.springframework.boot.context.properties.bind.BindHandler;
 import org.springframework.boot.context.properties.bind.Bindable;
 import org.springframework.boot.context.properties.bind.Binder;
@@ -22,6 +23,7 @@ import org.springframework.boot.context.properties.bind.handler.NoUnboundElement
 import org.springframework.boot.context.properties.source.UnboundElementsSourceFilter;
 import org.springframework.boot.jms.XAConnectionFactoryWrapper;
 import org.springframework.context.ApplicationContext;
+import org.springframework.util.function.SingletonSupplier;
 
 /**
  * Makes JMS brokers take part in transactions as XA resources. The bean exists if covenant.broker
@@ -32,40 +34,73 @@ public final class Brokers
   /** The bean that Spring Boot makes beside the factory that it gives to the wrapper. */
   private static final String PLAIN = "nonXaJmsConnectionFactory";
 
+  private static final String BOOTS = "jmsConnectionFactory";
+
   private final Covenant covenant;
   private final ApplicationContext context;
   private final Wiring wiring;
   private final List<JmsPoolConnectionFactory> pools = new CopyOnWriteArrayList<>();
 
+  private final BrokerNames names;
+
+  /** Each registers the resource of a factory whose name is known only at the end of the start. */
+  private final List<Supplier<CovenantResource>> unnamed = new CopyOnWriteArrayList<>();
+
+  private volatile boolean hasStarted;
+
   Brokers(Covenant covenant, ApplicationContext context) {
     this.covenant = covenant;
     this.context = context;
     this.wiring = Wiring.of(context.getEnvironment());
+    this.names = new BrokerNames(wiring.broker());
   }
 
-  /** Wraps the factory of the broker that covenant.broker names. */
+  /**
+   * Wraps a factory. The only one, or the primary one, has the name in covenant.broker. Any other
+   * has that name, a hyphen and the name of its bean method.
+   */
   @Override
   public ConnectionFactory wrapConnectionFactory(XAConnectionFactory factory) {
-    if (context.containsBean(PLAIN)) {
-      return wrap(wiring.broker(), factory, context.getBean(PLAIN, ConnectionFactory.class));
+    var origin = SimpleInstantiationStrategy.getCurrentlyInvokedFactoryMethod();
+    // That bean leads to one broker, so it serves only the factory that it was made for.
+    boolean hasTwin =
+        context.containsBean(PLAIN)
+            && (origin != null && context.containsBean(BOOTS)
+                ? origin.getName().equals(BOOTS)
+                : unnamed.isEmpty());
+    if (!((hasTwin ? context.getBean(PLAIN) : factory) instanceof ConnectionFactory plain)) {
+      throw new IllegalArgumentException(
+          "this XAConnectionFactory is no ConnectionFactory; give both to Brokers.wrap");
     }
-    if (factory instanceof ConnectionFactory plain) {
-      return wrap(wiring.broker(), factory, plain);
+    Supplier<String> name = names.add(origin);
+    Supplier<CovenantResource> resource = SingletonSupplier.of(() -> register(name.get(), factory));
+    unnamed.add(resource);
+    if (hasStarted) {
+      resource.get();
     }
-    throw new IllegalArgumentException(
-        "this XAConnectionFactory is no ConnectionFactory; give both to Brokers.wrap");
+    return pool(resource, factory, plain);
   }
 
   /**
    * Pools a broker's connections, and registers it for recovery.
    *
-   * @param name the same in all replicas, and that of no other broker or database
+   * @param name the same in all replicas, and that of no other factory or database
    * @param xa for the sessions that are opened inside a transaction, which join it
    * @param plain for all other sessions; with Artemis it may be the same factory
    */
   public ConnectionFactory wrap(String name, XAConnectionFactory xa, ConnectionFactory plain) {
+    CovenantResource resource = register(name, xa);
+    return pool(() -> resource, xa, plain);
+  }
+
+  private CovenantResource register(String name, XAConnectionFactory xa) {
     var own = (XAConnectionFactory) unguarded(xa);
-    CovenantResource resource = covenant.resource(name, () -> link(own.createXAConnection()));
+    return covenant.resource(name, () -> link(own.createXAConnection()));
+  }
+
+  private ConnectionFactory pool(
+      Supplier<CovenantResource> resource, XAConnectionFactory xa, ConnectionFactory plain) {
+    Object own = unguarded(xa);
     var sessions =
         new JmsSessions(covenant.transactionManager(), resource, wiring.outside().contains("jms"));
     Supplier<JmsPoolXAConnectionFactory> another =
@@ -113,6 +148,8 @@ public final class Brokers
   @Override
   public void afterSingletonsInstantiated() {
     var factories = context.getBeansOfType(ConnectionFactory.class).keySet();
+    hasStarted = true;
+    unnamed.forEach(Supplier::get);
     if (pools.isEmpty() && !factories.isEmpty() && !covenant.isInTestMode()) {
       String why =
           "covenant.broker is '%s', but none of the connection factories %s takes part; in the method"

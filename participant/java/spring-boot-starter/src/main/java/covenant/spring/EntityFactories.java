@@ -2,6 +2,7 @@ package covenant.spring;
 
 import covenant.jta.CovenantTransactionManager;
 import covenant.spring.core.BoundEntities;
+import covenant.spring.core.EntityEvents;
 import covenant.spring.core.Mode;
 import covenant.spring.core.Routes;
 import jakarta.transaction.Status;
@@ -9,8 +10,10 @@ import jakarta.transaction.Synchronization;
 import jakarta.transaction.Transaction;
 import jakarta.transaction.TransactionManager;
 import jakarta.transaction.UserTransaction;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
 import org.hibernate.engine.transaction.jta.platform.spi.JtaPlatform;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.SmartInitializingSingleton;
@@ -29,6 +32,9 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
   /** The factories whose data sources are not Covenant's. */
   private final Map<String, LocalContainerEntityManagerFactoryBean> outside =
       new ConcurrentHashMap<>();
+
+  /** Those of Covenant's databases that have local transactions. */
+  private final List<LocalContainerEntityManagerFactoryBean> local = new CopyOnWriteArrayList<>();
 
   EntityFactories(ListableBeanFactory beans) {
     this.beans = beans;
@@ -58,6 +64,7 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
         outside.put(name, factory);
       } else if (!BoundEntities.isJta(factory)) {
         beans.getBean(Mode.class).factories().admitLocal(name, factory);
+        local.add(factory);
       }
     }
     return bean;
@@ -65,6 +72,14 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
 
   @Override
   public void afterSingletonsInstantiated() {
+    if (BoundEntities.HAS_HIBERNATE) {
+      // Any earlier, this would wait for a factory that is built in the background.
+      local.forEach(
+          one ->
+              EntityEvents.listenTo(
+                  one.getNativeEntityManagerFactory(),
+                  beans.getBean(CovenantTransactionManager.class)));
+    }
     outside.forEach(
         (name, factory) -> {
           if (beans.getBeansOfType(JpaTransactionManager.class).values().stream()

@@ -18,6 +18,7 @@ import jakarta.transaction.TransactionManager;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Method;
 import java.lang.reflect.Proxy;
+import java.util.function.Supplier;
 import javax.transaction.xa.XAResource;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.util.ClassUtils;
@@ -36,11 +37,13 @@ final class JmsSessions {
   }
 
   private final CovenantTransactionManager transactions;
-  private final CovenantResource resource;
+  private final Supplier<CovenantResource> resource;
   private final boolean allowsOutside;
 
   JmsSessions(
-      CovenantTransactionManager transactions, CovenantResource resource, boolean allowsOutside) {
+      CovenantTransactionManager transactions,
+      Supplier<CovenantResource> resource,
+      boolean allowsOutside) {
     this.transactions = transactions;
     this.resource = resource;
     this.allowsOutside = allowsOutside;
@@ -96,7 +99,7 @@ final class JmsSessions {
     InvocationHandler handler =
         (self, method, arguments) -> {
           if (method.getName().equals("enlistResource")) {
-            arguments[0] = resource.watched((XAResource) arguments[0]);
+            arguments[0] = resource.get().watched((XAResource) arguments[0]);
             transactions.putResource(this, arguments[0]);
           }
           return call(transaction, method, arguments);
@@ -155,11 +158,11 @@ final class JmsSessions {
             "a session of %s was opened outside this transaction, so it cannot join; open it inside."
                 + " A listener's container factory needs the JTA transaction manager, and no"
                 + " CachingConnectionFactory";
-        throw current.refuse("CANNOT_JOIN", why.formatted(resource.name()));
+        throw current.refuse("CANNOT_JOIN", why.formatted(resource.get().name()));
       }
     } else if (!tie.transaction.equals(current)) {
       String why = "a session of %s works for %s, which is not this thread's; open another session";
-      String message = why.formatted(resource.name(), tie.transaction);
+      String message = why.formatted(resource.get().name(), tie.transaction);
       throw current == null
           ? new JMSRuntimeException(message)
           : current.refuse("CANNOT_JOIN", message);

@@ -2,7 +2,10 @@ package covenant.spring;
 
 import covenant.jta.Covenant;
 import covenant.jta.CovenantDataSource;
+import covenant.jta.CovenantTransactionManager;
+import covenant.spring.core.DynamicRouter;
 import covenant.spring.core.Proxies;
+import covenant.spring.core.Router;
 import covenant.spring.core.Routes;
 import java.util.Arrays;
 import java.util.HashMap;
@@ -12,6 +15,7 @@ import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
+import org.apache.commons.logging.LogFactory;
 import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.factory.config.BeanPostProcessor;
@@ -22,13 +26,15 @@ import org.springframework.beans.factory.support.BeanDefinitionRegistryPostProce
 import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.core.Ordered;
 import org.springframework.core.env.Environment;
-import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 
 /**
  * Makes the DataSource beans that the properties name take part in transactions. Spring Boot or the
  * application still builds them, so all their settings apply.
  */
 final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostProcessor, Ordered {
+  private static final String IS_ROUTER =
+      "the bean %s of the database %s is a router, whose pools would share one connection; %s";
+
   private final ConfigurableListableBeanFactory beans;
   private final CovenantProperties properties;
   private final Wiring wiring;
@@ -69,6 +75,12 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
               StartUpChecks.checkNamed("covenant.beans." + name, beanIn(bean), pools);
               name(bean, name);
             });
+    wiring
+        .pools()
+        .forEach(bean -> StartUpChecks.checkNamed("a name in covenant.pools", bean, pools));
+    wiring
+        .routers()
+        .forEach(bean -> StartUpChecks.checkNamed("a name in covenant.routers", bean, pools));
     String primary = properties.primary();
     List<String> unnamed = pools.stream().filter(one -> !databaseByBean.containsKey(one)).toList();
     if (primary != null && !databaseByBean.containsValue(primary) && !unnamed.isEmpty()) {
@@ -124,7 +136,7 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
     DataSource bean = beans.getBean(beanIn(named), DataSource.class);
     return named.equals(beanIn(named))
         ? bean
-        : RouterTargets.of(beanIn(named), Routes.routerIn(bean)).get(named);
+        : Routes.routerIn(bean).poolsIn(beanIn(named)).get(named);
   }
 
   private String nameOf(String database) {
@@ -152,17 +164,52 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
       return bean;
     }
     seen.add(pool);
+    String database = databaseByBean.get(name);
+    if (wiring.routers().contains(name) && Routes.routerIn(pool) == null) {
+      if (database != null) {
+        throw new IllegalStateException(
+            IS_ROUTER.formatted(
+                name, database, "name the bean of each pool with covenant.beans.NAME"));
+      }
+      return Proxies.around(pool, (Proxies.OfRouter) call -> call.proceed());
+    }
+    List<DataSource> unknown =
+        Routes.unknownIn(pool).stream().filter(one -> one == pool || !seen.contains(one)).toList();
     nameTargets(name, pool);
-    if (!databaseByBean.containsKey(name) || Routes.takesPart(pool)) {
-      return bean;
+    if (!unknown.isEmpty() && (database != null || Routes.reachesCovenant(pool))) {
+      warnOfUnknown(name, unknown.get(0));
+    }
+    if (database == null || Routes.takesPart(pool)) {
+      return Router.of(pool) instanceof DynamicRouter router && Routes.reachesCovenant(pool)
+          ? router.following(
+              pool,
+              beans.getBean(CovenantTransactionManager.class),
+              one ->
+                  wiring.outside().contains(name)
+                      || seen.contains(one)
+                      || outside.containsAll(Routes.poolsOf(one)))
+          : bean;
     }
     if (Routes.poolsOf(pool).size() > 1) {
-      throw new IllegalStateException(
-          "the bean %s of the database %s is a router, whose pools would share one connection; %s"
-              .formatted(
-                  name, databaseByBean.get(name), RouterTargets.cure(name, Routes.routerIn(pool))));
+      Router router = Routes.routerIn(pool);
+      String problem = IS_ROUTER.formatted(name, database, router.cure(name));
+      if (!(router instanceof DynamicRouter)) {
+        throw new IllegalStateException(problem);
+      }
+      // Applications whose transactions never switch rely on this, and a switch is refused.
+      LogFactory.getLog(OwnPools.class).warn(problem);
     }
-    return wrap(databaseByBean.get(name), pool);
+    return wrap(database, pool);
+  }
+
+  private void warnOfUnknown(String bean, DataSource unknown) {
+    if (!wiring.pools().contains(bean) && !ScopedProxyUtils.isScopedTarget(bean)) {
+      String why =
+          "the starter does not know the %s of the bean %s, and takes it for one database. If that is"
+              + " right, add the bean to covenant.pools. If it is a router, statements may reach the wrong"
+              + " database; add it to covenant.routers, and name the bean of each pool with covenant.beans.NAME";
+      LogFactory.getLog(OwnPools.class).warn(why.formatted(unknown.getClass().getName(), bean));
+    }
   }
 
   private void nameTargets(String bean, DataSource source) {
@@ -171,8 +218,8 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
             .filter(named -> !named.equals(bean) && beanIn(named).equals(bean))
             .toList();
     for (String named : targets) {
-      AbstractRoutingDataSource router = Routes.routerIn(source);
-      Map<String, DataSource> byName = router == null ? Map.of() : RouterTargets.of(bean, router);
+      Router router = Routes.routerIn(source);
+      Map<String, DataSource> byName = router == null ? Map.of() : router.poolsIn(bean);
       String database = databaseByBean.get(named);
       StartUpChecks.checkNamed(
           database == null ? "a name in covenant.outside" : "covenant.beans." + database,
@@ -186,18 +233,24 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
             "covenant.beans.%s is '%s', which is a bean or is named already; name a pool once, by its own bean if it has one"
                 .formatted(database, named));
       } else {
-        RouterTargets.replace(router, pool, (DataSource) wrap(database, pool));
+        router.replace(pool, (DataSource) wrap(database, pool));
       }
     }
   }
 
   private Object wrap(String database, DataSource pool) {
-    CovenantDataSource ours = XaPools.add(beans.getBean(Covenant.class), wiring, database, pool);
+    Covenant covenant = beans.getBean(Covenant.class);
+    CovenantDataSource ours = XaPools.add(covenant, wiring, database, pool);
+    Router router = Routes.routerIn(pool);
     return Proxies.around(
         pool,
         (Proxies.OfPool)
             call -> {
               Object[] arguments = call.getArguments();
+              if (router instanceof DynamicRouter dynamic
+                  && call.getMethod().getName().equals("getConnection")) {
+                dynamic.checkOneRoute(covenant.transactionManager());
+              }
               return switch (call.getMethod().getName()) {
                 case "getConnection" ->
                     arguments.length == 0

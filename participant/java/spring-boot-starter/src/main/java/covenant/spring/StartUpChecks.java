@@ -75,10 +75,13 @@ final class StartUpChecks implements SmartInitializingSingleton {
 
   private void reportOutside(String name, DataSource bean) {
     String cure =
-        Routes.isRouter(bean)
-            ? RouterTargets.cure(name, Routes.routerIn(bean))
+        Routes.routerIn(bean) != null
+            ? Routes.routerIn(bean).cure(name)
             : "name it with covenant.beans.NAME=%s, or allow that with covenant.outside=%1$s"
                 .formatted(name);
+    if (Routes.unknownIn(bean).contains(bean)) {
+      cure += ". If it is a router over named pools, add it to covenant.routers";
+    }
     String problem =
         "the statements of the data source %s would take effect at once, even inside a transaction; %s"
             .formatted(name, cure);

@@ -16,6 +16,10 @@ import org.springframework.core.env.Environment;
  *     that exists only inside a router is named as BEAN/KEY.
  * @param outside What may take effect at once, even inside a transaction: the names of DataSource
  *     beans, and 'jms', 'kafka' or 'rabbit'.
+ * @param pools DataSource beans of a kind that the starter does not know, each of which leads to
+ *     one database.
+ * @param routers DataSource beans of a kind that the starter does not know, which choose among
+ *     named pools.
  * @param xa The databases that have no agent, and take part through their XADataSource.
  * @param broker A name for the JMS broker that Spring Boot configures, which then takes part
  *     through XA. All replicas must give the same one.
@@ -26,6 +30,8 @@ record Wiring(
     ModeSelector.Choice mode,
     @DefaultValue Map<String, String> beans,
     @DefaultValue Set<String> outside,
+    @DefaultValue Set<String> pools,
+    @DefaultValue Set<String> routers,
     @DefaultValue Set<String> xa,
     String broker,
     Map<String, String> brokerPool) {

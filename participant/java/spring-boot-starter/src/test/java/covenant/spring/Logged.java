@@ -9,10 +9,15 @@ import org.slf4j.LoggerFactory;
 
 /** Collects the starter's warnings and errors while it is open. */
 final class Logged implements AutoCloseable {
-  private final Logger logger = (Logger) LoggerFactory.getLogger("covenant.spring");
+  private final Logger logger;
   private final ListAppender<ILoggingEvent> events = new ListAppender<>();
 
   Logged() {
+    this("covenant.spring");
+  }
+
+  Logged(String name) {
+    logger = (Logger) LoggerFactory.getLogger(name);
     events.start();
     logger.setLevel(Level.WARN);
     logger.setAdditive(false);

@@ -29,15 +29,17 @@ public final class CommitErrors {
     if (translated != null) {
       return translated;
     }
-    if (Errors.reason(error).equals("DEADLINE_EXCEEDED")) {
+    if (error.getCause() == null) {
+      return error;
+    }
+    // A listener's container logs only this message, and not the causes.
+    if (failedGuest == null || Errors.reason(error).equals("DEADLINE_EXCEEDED")) {
       return new UnexpectedRollbackException(error.getCause().getMessage(), error.getCause());
     }
     String why =
         "%s has failed, and the databases commit together, so all were rolled back; to go on"
             + " after its failure, give that method the propagation REQUIRES_NEW";
-    return failedGuest == null
-        ? error
-        : new UnexpectedRollbackException(why.formatted(failedGuest), error.getCause());
+    return new UnexpectedRollbackException(why.formatted(failedGuest), error.getCause());
   }
 
   private static DataAccessException translate(

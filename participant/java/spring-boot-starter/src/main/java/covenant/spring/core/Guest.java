@@ -6,6 +6,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Set;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.transaction.CannotCreateTransactionException;
 import org.springframework.transaction.TransactionDefinition;
@@ -38,6 +39,9 @@ public abstract class Guest {
 
   private Runnable restoreFlushMode = () -> {};
   private boolean hasLeft;
+
+  /** What outer methods still have on the thread while this one has its own sessions. */
+  private Set<Object> staying;
 
   protected Guest(SpringTransactions spring, OwnManager manager, TransactionDefinition definition) {
     this.transactions = spring.transactions;
@@ -93,6 +97,7 @@ public abstract class Guest {
     // The method must see what its caller has changed.
     flushShared(wasReadOnly);
     resumeOuter = Callbacks.suspend();
+    staying = Set.copyOf(TransactionSynchronizationManager.getResourceMap().keySet());
     step.run();
     TransactionSynchronizationManager.registerSynchronization(RawPools.WATCH);
   }
@@ -146,6 +151,9 @@ public abstract class Guest {
     try {
       if (commits) {
         finish();
+        if (hasOwnSessions()) {
+          JtaRoots.methodEnds(transactions, staying);
+        }
         hasSucceeded = true;
       }
     } finally {

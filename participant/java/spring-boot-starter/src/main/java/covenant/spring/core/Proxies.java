@@ -23,9 +23,12 @@ public final class Proxies {
   /** Marks the advice of a pool that takes part in transactions. */
   public interface OfPool extends MethodInterceptor {}
 
-  static boolean isOurs(Object bean) {
+  /** Marks a router of an unknown kind, which covenant.routers names. */
+  public interface OfRouter extends MethodInterceptor {}
+
+  static boolean has(Object bean, Class<?> advice) {
     return bean instanceof Advised proxy
-        && Arrays.stream(proxy.getAdvisors()).anyMatch(one -> one.getAdvice() instanceof OfPool);
+        && Arrays.stream(proxy.getAdvisors()).anyMatch(one -> advice.isInstance(one.getAdvice()));
   }
 
   /** It goes by name, because the application may not have that library. */

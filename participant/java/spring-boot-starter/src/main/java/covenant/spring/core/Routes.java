@@ -8,11 +8,51 @@ import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
-import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
+import org.springframework.util.ClassUtils;
 
-/** Follows a data source through Spring's proxies and routers to its pools. */
+/** Follows a data source through proxies and routers to its pools. */
 public final class Routes {
+  static final boolean HAS_DYNAMIC =
+      ClassUtils.isPresent("com.baomidou.dynamic.datasource.DynamicRoutingDataSource", null);
+
+  /** The classes of pools and drivers, each of which leads to one database. */
+  private static final List<String> POOLS =
+      List.of(
+          "com.alibaba.druid.pool.DruidDataSource",
+          "com.mchange.v2.c3p0.",
+          "com.mysql.",
+          "com.zaxxer.hikari.",
+          "covenant.jta.",
+          "io.agroal.",
+          "oracle.",
+          "org.apache.commons.dbcp2.",
+          "org.apache.tomcat.",
+          "org.h2.",
+          "org.mariadb.",
+          "org.postgresql.",
+          "org.springframework.jdbc.datasource.AbstractDriverBasedDataSource",
+          "org.springframework.jdbc.datasource.embedded.",
+          "org.vibur.");
+
   private Routes() {}
+
+  /** Whether a data source is of a kind that is known to be no router. */
+  public static boolean isPool(DataSource source) {
+    Object pool = HAS_DYNAMIC ? DynamicRouter.withoutWrapper(plain(source)) : plain(source);
+    return Stream.<Class<?>>iterate(pool.getClass(), Objects::nonNull, Class::getSuperclass)
+        .anyMatch(type -> POOLS.stream().anyMatch(type.getName()::startsWith));
+  }
+
+  /**
+   * The data sources behind this one that may or may not be routers, and that no property names.
+   */
+  public static List<DataSource> unknownIn(DataSource source) {
+    return poolsOf(source).stream().filter(one -> !isPool(one) && !isMarked(one)).toList();
+  }
+
+  private static boolean isMarked(DataSource source) {
+    return Proxies.has(source, Proxies.OfPool.class) || Proxies.has(source, Proxies.OfRouter.class);
+  }
 
   /** Whether all connections of a data source come from Covenant. */
   public static boolean takesPart(DataSource source) {
@@ -26,29 +66,27 @@ public final class Routes {
   }
 
   public static boolean isRouter(DataSource source) {
-    return routerIn(source) != null;
+    return routerIn(source) != null
+        || poolsOf(source).stream().anyMatch(one -> Proxies.has(one, Proxies.OfRouter.class));
   }
 
   /** The router that a data source is or wraps, or null. */
-  public static AbstractRoutingDataSource routerIn(DataSource source) {
-    return plain(source) instanceof AbstractRoutingDataSource router
-        ? router
-        : plain(source) instanceof DelegatingDataSource wrapper
-            ? routerIn(wrapper.getTargetDataSource())
-            : null;
+  public static Router routerIn(DataSource source) {
+    return plain(source) instanceof DelegatingDataSource wrapper
+        ? routerIn(wrapper.getTargetDataSource())
+        : Router.of(plain(source));
   }
 
   public static List<DataSource> poolsOf(DataSource source) {
     if (source == null) {
       return List.of();
     }
-    if (Proxies.isOurs(source)) {
+    if (isMarked(source)) {
       return List.of(source);
     }
-    if (plain(source) instanceof AbstractRoutingDataSource router) {
-      return Stream.concat(
-              router.getResolvedDataSources().values().stream(),
-              Stream.ofNullable(router.getResolvedDefaultDataSource()))
+    Router router = Router.of(plain(source));
+    if (router != null) {
+      return router.pools().values().stream()
           .flatMap(target -> poolsOf(target).stream())
           .distinct()
           .toList();
@@ -59,14 +97,14 @@ public final class Routes {
   }
 
   private static Object plain(DataSource source) {
-    return source == null
-        ? null
-        : Objects.requireNonNullElse(AopProxyUtils.getSingletonTarget(source), source);
+    return source != null && AopProxyUtils.getSingletonTarget(source) instanceof DataSource target
+        ? plain(target)
+        : source;
   }
 
   public static boolean isOurs(DataSource pool) {
     try {
-      return pool.isWrapperFor(CovenantDataSource.class);
+      return isMarked(pool) || pool.isWrapperFor(CovenantDataSource.class);
     } catch (SQLException | RuntimeException e) {
       return false;
     }

@@ -7,6 +7,7 @@ import covenant.jta.Nested;
 import jakarta.transaction.SystemException;
 import jakarta.transaction.UserTransaction;
 import java.util.List;
+import java.util.Set;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.transaction.CannotCreateTransactionException;
 import org.springframework.transaction.NestedTransactionNotSupportedException;
@@ -146,7 +147,7 @@ public class SpringTransactions extends JtaTransactionManager {
   }
 
   private void beginRoot(Method method, TransactionDefinition definition) {
-    super.doBegin(method, definition);
+    JtaRoots.beginForManager(() -> super.doBegin(method, definition));
     // A listener that runs after a commit still has the sessions of that transaction.
     method.resumeOuter = sessions.suspend();
     try {
@@ -172,6 +173,8 @@ public class SpringTransactions extends JtaTransactionManager {
     }
     if (definition.isReadOnly()) {
       transactions.getTransaction().setReadOnly();
+    } else {
+      JtaRoots.mark(transactions);
     }
   }
 
@@ -292,7 +295,12 @@ public class SpringTransactions extends JtaTransactionManager {
       run.enter(status, definition);
     } else if (status.isNewSynchronization()) {
       TransactionSynchronizationManager.registerSynchronization(RawPools.WATCH);
+      // An EntityManager would never flush again if it joined in a read-only method.
+      boolean isReadOnly = TransactionSynchronizationManager.isCurrentTransactionReadOnly();
+      TransactionSynchronizationManager.setCurrentTransactionReadOnly(
+          isReadOnly && method.isRoot());
       joinOpenSessions();
+      TransactionSynchronizationManager.setCurrentTransactionReadOnly(isReadOnly);
     }
   }
 
@@ -347,6 +355,7 @@ public class SpringTransactions extends JtaTransactionManager {
     if (!status.isReadOnly() && !status.isRollbackOnly()) {
       status.flush();
     }
+    JtaRoots.methodEnds(transactions, Set.of());
     TransactionSynchronizationManager.registerSynchronization(
         new DeferredCallbacks(isOutermostChild ? transactions : null));
   }

@@ -12,6 +12,11 @@ record Threads(SpringTransactions spring) implements ThreadHook {
   }
 
   @Override
+  public void begunThroughJta() {
+    JtaRoots.begun(spring.transactions);
+  }
+
+  @Override
   public Runnable suspend() {
     return RunScope.current() == null && !spring.sessions.areOpen()
         ? () -> {}

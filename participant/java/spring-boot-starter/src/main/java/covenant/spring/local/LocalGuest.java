@@ -3,6 +3,7 @@ package covenant.spring.local;
 import covenant.spring.core.BoundEntities;
 import covenant.spring.core.Callbacks;
 import covenant.spring.core.Guest;
+import covenant.spring.core.JtaRoots;
 import org.springframework.transaction.CannotCreateTransactionException;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -57,8 +58,19 @@ final class LocalGuest extends Guest {
       }
       return true;
     }
-    if (!manager.isPlain() || openEntities() == null) {
+    if (!manager.isPlain() || !manager.hasEntities()) {
       return false;
+    }
+    // As on any JTA provider, the caller may change what a read-only method such as findById gives
+    // it.
+    part.readsForCaller =
+        definition.isReadOnly()
+            && !wasReadOnly
+            && TransactionSynchronizationManager.isActualTransactionActive()
+            && JtaRoots.isCurrent(transactions)
+            && !routesAgain();
+    if (openEntities() == null) {
+      return part.readsForCaller;
     }
     if (definition.isReadOnly() && Part.all().anyMatch(one -> one.isRoot)) {
       return JoinedEntities.isOlderAndJoined(transactions, manager.resource());

@@ -124,6 +124,8 @@ final class LocalTransactions extends SpringTransactions {
     CovenantTransaction current = transactions.getTransaction();
     if (part.isBound() && (current == null || current == part.transaction)) {
       part.run(Step.SET_ROLLBACK_ONLY);
+    } else if (part.readsForCaller && current == part.transaction) {
+      part.isMarked = true;
     } else {
       super.markForRollback(status);
     }

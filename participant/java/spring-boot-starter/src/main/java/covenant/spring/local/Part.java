@@ -41,6 +41,12 @@ final class Part {
   /** What the manager has bound for its data source, or null. */
   Object holder;
 
+  /** It is a read-only method that loads into the EntityManager of a JTA transaction. */
+  boolean readsForCaller;
+
+  /** The mark for rollback of such a method, whose caller may go on. */
+  boolean isMarked;
+
   /** Its EntityManager is off the thread for good. */
   private boolean isDetached;
 
@@ -129,7 +135,7 @@ final class Part {
   }
 
   boolean isRollbackOnly() {
-    return local instanceof SmartTransactionObject smart && smart.isRollbackOnly();
+    return isMarked || (local instanceof SmartTransactionObject smart && smart.isRollbackOnly());
   }
 
   void flush() {
