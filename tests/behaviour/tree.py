@@ -10,7 +10,12 @@ RELEASES = {
     "0.1.3": "656b1a426a901071092d57833797ff8e79b46016",
     "0.1.4": "c4536543b04ff3680bc57f3508e0309d300620f5",
 }
-_SETTINGS = {"0.1.3": {"participant/python/tests/databases/django_shop/settings.py": 'COVENANT["SHARED_ROLLBACK"] = True'}}
+_SETTINGS = {
+    "0.1.3": {
+        "participant/java/acceptance/existing/src/test/resources/application.properties": "covenant.mode=jta",
+        "participant/python/tests/databases/django_shop/settings.py": 'COVENANT["SHARED_ROLLBACK"] = True',
+    }
+}
 """The settings of docs/operating/upgrade.md that a release's test applications need."""
 _RELEASED = re.compile(
     r"""README\.md | docs/ | examples/(?!shop/) | tests/(Cargo\.toml|src/|tests/|kafka/) | participant/(python/)?tests/

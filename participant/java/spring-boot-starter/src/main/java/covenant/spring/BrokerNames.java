@@ -12,12 +12,15 @@ import org.springframework.core.annotation.AnnotatedElementUtils;
  * brokers, so each needs its own, and that must not depend on the order in which beans are made.
  */
 final class BrokerNames {
+  static final String CURE = "give each factory a name with Brokers.wrap";
+
   private final String broker;
 
   /** The bean method of each factory, or null if it has none. */
   private final List<Method> origins = new ArrayList<>();
 
-  private boolean isTaken;
+  /** The place of the factory that has the broker's own name, or -1. */
+  private int owner = -1;
 
   BrokerNames(String broker) {
     this.broker = broker;
@@ -25,15 +28,24 @@ final class BrokerNames {
 
   /** Ask the result once, and as late as possible, so that all factories are known by then. */
   synchronized Supplier<String> add(Method origin) {
+    if (owner >= 0 && !isPrimary(origins.get(owner))) {
+      throw new IllegalStateException(
+          "a connection factory has taken the name "
+              + broker
+              + " before a second one was made; "
+              + CURE);
+    }
     origins.add(origin);
     return () -> nameOf(origin);
   }
 
+  private static boolean isPrimary(Method origin) {
+    return origin != null && AnnotatedElementUtils.hasAnnotation(origin, Primary.class);
+  }
+
   private synchronized String nameOf(Method origin) {
-    boolean isPrimary =
-        origin != null && AnnotatedElementUtils.hasAnnotation(origin, Primary.class);
-    if (!isTaken && (isPrimary || origins.size() == 1)) {
-      isTaken = true;
+    if (owner < 0 && (isPrimary(origin) || origins.size() == 1)) {
+      owner = origins.indexOf(origin);
       return broker;
     }
     if (origin == null
@@ -42,7 +54,8 @@ final class BrokerNames {
                 .count()
             > 1) {
       throw new IllegalStateException(
-          "several connection factories take part, and not each has a bean method of its own name; give each its broker's name with Brokers.wrap");
+          "several connection factories take part, and not each has a bean method of its own name; "
+              + CURE);
     }
     return broker + "-" + origin.getName();
   }

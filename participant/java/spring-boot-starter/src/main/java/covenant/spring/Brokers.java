@@ -6,6 +6,7 @@ import jakarta.jms.ConnectionFactory;
 import jakarta.jms.JMSException;
 import jakarta.jms.XAConnection;
 import jakarta.jms.XAConnectionFactory;
+import java.lang.reflect.Method;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CopyOnWriteArrayList;
@@ -15,6 +16,7 @@ import org.messaginghub.pooled.jms.JmsPoolXAConnectionFactory;
 import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.beans.factory.DisposableBean;
 import org.springframework.beans.factory.SmartInitializingSingleton;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.beans.factory.support.SimpleInstantiationStrategy;
 import org.springframework.boot.context.properties.bind.BindHandler;
 import org.springframework.boot.context.properties.bind.Bindable;
@@ -62,13 +64,9 @@ public final class Brokers
   @Override
   public ConnectionFactory wrapConnectionFactory(XAConnectionFactory factory) {
     var origin = SimpleInstantiationStrategy.getCurrentlyInvokedFactoryMethod();
-    // That bean leads to one broker, so it serves only the factory that it was made for.
-    boolean hasTwin =
-        context.containsBean(PLAIN)
-            && (origin != null && context.containsBean(BOOTS)
-                ? origin.getName().equals(BOOTS)
-                : unnamed.isEmpty());
-    if (!((hasTwin ? context.getBean(PLAIN) : factory) instanceof ConnectionFactory plain)) {
+
+    if (!((hasTwin(origin) ? context.getBean(PLAIN) : factory)
+        instanceof ConnectionFactory plain)) {
       throw new IllegalArgumentException(
           "this XAConnectionFactory is no ConnectionFactory; give both to Brokers.wrap");
     }
@@ -79,6 +77,22 @@ public final class Brokers
       resource.get();
     }
     return pool(resource, factory, plain);
+  }
+
+  /** The plain bean leads to one broker, so it serves only the factory that it was made for. */
+  private boolean hasTwin(Method origin) {
+    if (!context.containsBean(PLAIN)) {
+      return false;
+    }
+    var beans = (ConfigurableListableBeanFactory) context.getAutowireCapableBeanFactory();
+    if (origin != null && beans.containsBean(BOOTS)) {
+      return origin.getName().equals(beans.getMergedBeanDefinition(BOOTS).getFactoryMethodName());
+    }
+    if (!unnamed.isEmpty()) {
+      throw new IllegalStateException(
+          "it is not known which factory " + PLAIN + " belongs to; " + BrokerNames.CURE);
+    }
+    return true;
   }
 
   /**

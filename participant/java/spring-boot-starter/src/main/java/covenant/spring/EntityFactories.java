@@ -2,8 +2,10 @@ package covenant.spring;
 
 import covenant.jta.CovenantTransactionManager;
 import covenant.spring.core.BoundEntities;
+import covenant.spring.core.DynamicRouter;
 import covenant.spring.core.EntityEvents;
 import covenant.spring.core.Mode;
+import covenant.spring.core.RoutedEntities;
 import covenant.spring.core.Routes;
 import jakarta.transaction.Status;
 import jakarta.transaction.Synchronization;
@@ -33,8 +35,8 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
   private final Map<String, LocalContainerEntityManagerFactoryBean> outside =
       new ConcurrentHashMap<>();
 
-  /** Those of Covenant's databases that have local transactions. */
-  private final List<LocalContainerEntityManagerFactoryBean> local = new CopyOnWriteArrayList<>();
+  /** Those of Covenant's databases. */
+  private final List<LocalContainerEntityManagerFactoryBean> ours = new CopyOnWriteArrayList<>();
 
   EntityFactories(ListableBeanFactory beans) {
     this.beans = beans;
@@ -62,9 +64,11 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
     if (bean instanceof LocalContainerEntityManagerFactoryBean factory) {
       if (!Routes.reachesCovenant(factory.getDataSource())) {
         outside.put(name, factory);
-      } else if (!BoundEntities.isJta(factory)) {
+        return bean;
+      }
+      ours.add(factory);
+      if (!BoundEntities.isJta(factory)) {
         beans.getBean(Mode.class).factories().admitLocal(name, factory);
-        local.add(factory);
       }
     }
     return bean;
@@ -74,11 +78,7 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
   public void afterSingletonsInstantiated() {
     if (BoundEntities.HAS_HIBERNATE) {
       // Any earlier, this would wait for a factory that is built in the background.
-      local.forEach(
-          one ->
-              EntityEvents.listenTo(
-                  one.getNativeEntityManagerFactory(),
-                  beans.getBean(CovenantTransactionManager.class)));
+      ours.forEach(this::listenTo);
     }
     outside.forEach(
         (name, factory) -> {
@@ -91,6 +91,16 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
                     .formatted(name));
           }
         });
+  }
+
+  private void listenTo(LocalContainerEntityManagerFactoryBean factory) {
+    var transactions = beans.getBean(CovenantTransactionManager.class);
+    if (!BoundEntities.isJta(factory)) {
+      EntityEvents.listenTo(factory.getNativeEntityManagerFactory(), transactions);
+    }
+    if (Routes.routerIn(factory.getDataSource()) instanceof DynamicRouter router) {
+      RoutedEntities.listenTo(factory.getNativeEntityManagerFactory(), router, transactions);
+    }
   }
 
   /** Hibernate's view of the transaction manager. */

@@ -13,6 +13,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Predicate;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.apache.commons.logging.LogFactory;
@@ -26,6 +27,7 @@ import org.springframework.beans.factory.support.BeanDefinitionRegistryPostProce
 import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.core.Ordered;
 import org.springframework.core.env.Environment;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
 
 /**
  * Makes the DataSource beans that the properties name take part in transactions. Spring Boot or the
@@ -180,14 +182,8 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
       warnOfUnknown(name, unknown.get(0));
     }
     if (database == null || Routes.takesPart(pool)) {
-      return Router.of(pool) instanceof DynamicRouter router && Routes.reachesCovenant(pool)
-          ? router.following(
-              pool,
-              beans.getBean(CovenantTransactionManager.class),
-              one ->
-                  wiring.outside().contains(name)
-                      || seen.contains(one)
-                      || outside.containsAll(Routes.poolsOf(one)))
+      return Routes.routerIn(pool) instanceof DynamicRouter && Routes.reachesCovenant(pool)
+          ? follow(name, pool)
           : bean;
     }
     if (Routes.poolsOf(pool).size() > 1) {
@@ -196,10 +192,39 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
       if (!(router instanceof DynamicRouter)) {
         throw new IllegalStateException(problem);
       }
-      // Applications whose transactions never switch rely on this, and a switch is refused.
+      // Applications whose transactions write to one pool rely on this, and other writes are
+      // refused.
       LogFactory.getLog(OwnPools.class).warn(problem);
     }
     return wrap(database, pool);
+  }
+
+  /** Makes the dynamic router that a bean is or wraps follow its annotations. */
+  private DataSource follow(String bean, DataSource source) {
+    if (source instanceof DelegatingDataSource wrapper) {
+      if (!seen.contains(wrapper.getTargetDataSource())) {
+        wrapper.setTargetDataSource(follow(bean, wrapper.getTargetDataSource()));
+      }
+      return source;
+    }
+    DynamicRouter router = (DynamicRouter) Routes.routerIn(source);
+    Predicate<DataSource> isOutside =
+        one ->
+            wiring.outside().contains(bean)
+                || seen.contains(one)
+                || outside.containsAll(Routes.poolsOf(one));
+    List<DataSource> unnamed =
+        Routes.poolsOf(source).stream().filter(isOutside.or(Routes::isOurs).negate()).toList();
+    if (!unnamed.isEmpty() && targetsIn(bean).isEmpty()) {
+      // An application that names only the beans behind it may keep a replica there.
+      outside.addAll(unnamed);
+      LogFactory.getLog(OwnPools.class)
+          .warn("some pools of " + bean + " stay outside transactions; " + router.cure(bean));
+    }
+    DataSource following =
+        router.following(source, beans.getBean(CovenantTransactionManager.class), isOutside);
+    seen.add(following);
+    return following;
   }
 
   private void warnOfUnknown(String bean, DataSource unknown) {
@@ -212,12 +237,15 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
     }
   }
 
+  /** The names of the form BEAN/KEY. */
+  private List<String> targetsIn(String bean) {
+    return Stream.concat(databaseByBean.keySet().stream(), wiring.outside().stream())
+        .filter(named -> !named.equals(bean) && beanIn(named).equals(bean))
+        .toList();
+  }
+
   private void nameTargets(String bean, DataSource source) {
-    List<String> targets =
-        Stream.concat(databaseByBean.keySet().stream(), wiring.outside().stream())
-            .filter(named -> !named.equals(bean) && beanIn(named).equals(bean))
-            .toList();
-    for (String named : targets) {
+    for (String named : targetsIn(bean)) {
       Router router = Routes.routerIn(source);
       Map<String, DataSource> byName = router == null ? Map.of() : router.poolsIn(bean);
       String database = databaseByBean.get(named);
@@ -248,8 +276,9 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
             call -> {
               Object[] arguments = call.getArguments();
               if (router instanceof DynamicRouter dynamic
-                  && call.getMethod().getName().equals("getConnection")) {
-                dynamic.checkOneRoute(covenant.transactionManager());
+                  && call.getMethod().getName().equals("getConnection")
+                  && arguments.length == 0) {
+                return dynamic.connectAsOne(ours, covenant.transactionManager());
               }
               return switch (call.getMethod().getName()) {
                 case "getConnection" ->

@@ -5,12 +5,15 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.baomidou.dynamic.datasource.DynamicRoutingDataSource;
 import com.baomidou.dynamic.datasource.annotation.DS;
+import com.baomidou.dynamic.datasource.provider.DynamicDataSourceProvider;
 import com.baomidou.dynamic.datasource.spring.boot.autoconfigure.DynamicDataSourceAutoConfiguration;
 import covenant.jta.Covenant;
 import covenant.jta.UnknownOutcomeException;
 import covenant.spring.CovenantAutoConfiguration;
 import covenant.testing.Servers;
+import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManagerFactory;
+import jakarta.persistence.Id;
 import jakarta.transaction.HeuristicMixedException;
 import java.sql.Connection;
 import java.sql.SQLException;
@@ -25,6 +28,7 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.mybatis.spring.SqlSessionFactoryBean;
 import org.mybatis.spring.SqlSessionTemplate;
+import org.springframework.beans.factory.DisposableBean;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.autoconfigure.aop.AopAutoConfiguration;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
@@ -32,11 +36,15 @@ import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
+import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
 import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
 /** The pools behind baomidou's dynamic-datasource take part by properties alone. */
@@ -55,6 +63,11 @@ class DynamicTest {
     public void inCopy(Runnable work) {
       work.run();
     }
+  }
+
+  @Entity(name = "parcel")
+  static class Parcel {
+    @Id int n = 1;
   }
 
   interface Parcels {
@@ -222,6 +235,26 @@ class DynamicTest {
                   .containsExactly(
                       "other", Servers.sql("orders", "SELECT current_database()").get(0));
 
+              assertThatThrownBy(
+                      () ->
+                          app.inMethod(
+                              () -> {
+                                app.add();
+                                app.routes().inCopy(parcels::add);
+                              }))
+                  .hasStackTraceContaining("its pool has no name");
+
+              empty();
+              var later =
+                  new TransactionSynchronization() {
+                    @Override
+                    public void afterCommit() {
+                      app.routes().inStock(app::add);
+                    }
+                  };
+              app.inMethod(() -> TransactionSynchronizationManager.registerSynchronization(later));
+              assertThat(counts()).isEqualTo("0 1");
+
               router.addDataSource(
                   "stock_1", new DriverManagerDataSource(Servers.jdbcUrl("STOCK_URL")));
               assertThatThrownBy(() -> app.inMethod(() -> app.routes().inStock(app::add)))
@@ -229,32 +262,82 @@ class DynamicTest {
             });
   }
 
-  @Test
-  void theConnectionOfAnEntityManagerDoesNotSwitch() {
+  @ParameterizedTest
+  @ValueSource(strings = {"jta", "local"})
+  void anEntityIsNotWrittenToAnotherDatabase(String mode) {
     named
         .withUserConfiguration(OnJpa.class)
-        .withPropertyValues("covenant.mode=local")
+        .withPropertyValues("covenant.mode=" + mode)
         .run(
             context -> {
               App app = new App(context);
-              assertThatThrownBy(() -> app.inMethod(() -> app.routes().inStock(app::add)))
-                  .hasStackTraceContaining("inside Covenant.run");
-              assertAtomic(app, app::inRun, () -> app.inMethod(app::add));
+              var entities =
+                  SharedEntityManagerCreator.createSharedEntityManager(
+                      context.getBean(EntityManagerFactory.class));
+              Runnable add = () -> app.inMethod(() -> entities.persist(new Parcel()));
+              Servers.sql("stock", ADD);
+              for (Runnable work :
+                  List.of(add, () -> entities.remove(entities.find(Parcel.class, 1)))) {
+                assertThatThrownBy(() -> app.inMethod(() -> app.routes().inStock(work)))
+                    .hasStackTraceContaining("inside Covenant.run");
+              }
+              assertThat(counts()).isEqualTo("0 1");
+              assertAtomic(app, app::inRun, add);
+            });
+  }
+
+  static class Lazy {
+    @Bean
+    DataSource dataSource(List<DynamicDataSourceProvider> providers) throws Exception {
+      var router = new DynamicRoutingDataSource(providers);
+      router.afterPropertiesSet();
+      return new Closing(router);
+    }
+
+    static class Closing extends LazyConnectionDataSourceProxy implements DisposableBean {
+      Closing(DataSource router) {
+        super(router);
+      }
+
+      @Override
+      public void destroy() throws Exception {
+        unwrap(DynamicRoutingDataSource.class).destroy();
+      }
+    }
+  }
+
+  @Test
+  void aRouterBehindALazyProxyFollowsToo() {
+    named
+        .withUserConfiguration(Lazy.class, OnJdbc.class)
+        .run(
+            context -> {
+              App app = new App(context);
+              assertAtomic(app, app::inMethod, app::add);
             });
   }
 
   @Test
-  void aRouterThatIsNamedAsOneDatabaseWorksUntilATransactionSwitches() {
+  void aRouterThatIsNamedAsOneDatabaseWritesOnlyToOnePool() {
     unnamed
         .withUserConfiguration(OnJdbc.class)
         .withPropertyValues("covenant.primary=orders")
         .run(
             context -> {
               App app = new App(context);
-              app.inMethod(app::addOnConnection);
-              assertThatThrownBy(
-                      () -> app.inMethod(() -> app.routes().inStock(app::addOnConnection)))
-                  .hasStackTraceContaining("covenant.beans.NAME=BEAN/KEY");
+              app.inRun(
+                  () -> {
+                    app.inMethod(app::add);
+                    app.routes()
+                        .inCopy(
+                            () ->
+                                app.inMethod(
+                                    () -> app.jdbc().queryForList("SELECT n FROM parcel")));
+                  });
+              for (Runnable add : List.<Runnable>of(app::add, app::addOnConnection)) {
+                assertThatThrownBy(() -> app.inMethod(() -> app.routes().inStock(add)))
+                    .hasStackTraceContaining("covenant.beans.NAME=BEAN/KEY");
+              }
               assertThat(counts()).isEqualTo("1 0");
             });
   }

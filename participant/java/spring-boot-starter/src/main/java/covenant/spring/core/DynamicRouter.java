@@ -4,11 +4,13 @@ import com.baomidou.dynamic.datasource.DynamicRoutingDataSource;
 import com.baomidou.dynamic.datasource.ds.ItemDataSource;
 import com.baomidou.dynamic.datasource.toolkit.DynamicDataSourceContextHolder;
 import com.baomidou.dynamic.datasource.tx.TransactionContext;
+import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
+import java.sql.SQLException;
 import java.util.Map;
 import java.util.Objects;
+import java.util.function.Function;
 import java.util.function.Predicate;
-import java.util.function.Supplier;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
 
@@ -49,43 +51,52 @@ public final class DynamicRouter implements Router {
   }
 
   /** Makes the bean follow {@code @DS} inside a transaction, where Spring keeps one connection. */
-  public Object following(
-      Object bean, CovenantTransactionManager transactions, Predicate<DataSource> isOutside) {
-    Supplier<DataSource> chosen =
-        () -> {
+  public DataSource following(
+      DataSource bean, CovenantTransactionManager transactions, Predicate<DataSource> isOutside) {
+    Function<CovenantTransaction, DataSource> chosen =
+        transaction -> {
+          if (TransactionContext.getXID() != null) {
+            throw transaction.refuse(
+                "CANNOT_JOIN",
+                "@DSTransactional would commit by itself; use @Transactional in its place");
+          }
           DataSource pool = router.determineDataSource();
           if (!Routes.reachesCovenant(pool) && !isOutside.test(pool)) {
             String why =
-                "the pool for @DS(\"%s\") was added after the start, so it cannot take part; give the router what Covenant.dataSource makes of it";
-            throw transactions.getTransaction().refuse("CANNOT_JOIN", why.formatted(key()));
+                "the pool for @DS(\"%s\") was added after the start, so it cannot take part;"
+                    + " give the router what Covenant.dataSource makes of it";
+            throw transaction.refuse("CANNOT_JOIN", why.formatted(key()));
           }
           return pool;
         };
-    return Proxies.around(
-        bean,
-        call ->
-            call.getMethod().getName().equals("getConnection")
-                    && call.getArguments().length == 0
-                    && transactions.getTransaction() != null
-                    // @DSTransactional keeps its connections itself.
-                    && TransactionContext.getXID() == null
-                ? FollowingConnection.open(transactions, chosen)
-                : call.proceed());
+    return (DataSource)
+        Proxies.around(
+            bean,
+            call ->
+                call.getMethod().getName().equals("getConnection")
+                        && call.getArguments().length == 0
+                        && transactions.getTransaction() != null
+                    ? FollowingConnection.open(transactions, chosen, key -> false)
+                    : call.proceed());
   }
 
-  /** A router that is named as one database has one connection, so a transaction cannot switch. */
-  public void checkOneRoute(CovenantTransactionManager transactions) {
+  /** A router that is named as one database gives a transaction only the pool of its first key. */
+  public Object connectAsOne(DataSource ours, CovenantTransactionManager transactions)
+      throws SQLException {
     if (transactions.getTransaction() == null) {
-      return;
+      return ours.getConnection();
     }
-    String first = (String) transactions.getResource(router);
-    if (first == null) {
-      transactions.putResource(router, key());
-    } else if (!first.equals(key()) && routeOf(first) != routeOf(key())) {
-      String why =
-          "@DS(\"%s\") needs another pool of a router that is named as one database; name each pool with covenant.beans.NAME=BEAN/KEY";
-      throw transactions.getTransaction().refuse("CANNOT_JOIN", why.formatted(key()));
-    }
+    String first = Objects.toString(transactions.getResource(router), key());
+    transactions.putResource(router, first);
+    return FollowingConnection.open(transactions, unused -> ours, key -> differ(first, key));
+  }
+
+  boolean differ(String key, String other) {
+    return !key.equals(other) && routeOf(key) != routeOf(other);
+  }
+
+  boolean isNamed(String key) {
+    return Routes.reachesCovenant(router.getDataSource(key));
   }
 
   /** A pool, or a group of pools among which the router may choose freely. */

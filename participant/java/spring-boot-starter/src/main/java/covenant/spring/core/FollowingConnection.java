@@ -10,7 +10,9 @@ import java.sql.SQLException;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Set;
-import java.util.function.Supplier;
+import java.util.function.Function;
+import java.util.function.Predicate;
+import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.jdbc.datasource.ConnectionHolder;
@@ -28,29 +30,46 @@ final class FollowingConnection implements InvocationHandler {
 
   private final CovenantTransactionManager transactions;
   private final CovenantTransaction transaction;
-  private final Supplier<DataSource> chosen;
+  private final Function<CovenantTransaction, DataSource> chosen;
+  private final Predicate<String> isUnreachable;
   private final String firstKey = DynamicRouter.key();
   private final DataSource firstPool;
   private final Connection first;
 
-  /** A group would give another pool for each statement. */
-  private final Map<String, Connection> byKey = new HashMap<>();
+  /** A callback after the commit needs new connections. */
+  private record Route(String key, boolean isInTransaction) {}
 
-  private FollowingConnection(CovenantTransactionManager transactions, Supplier<DataSource> chosen)
+  /** It has null for a pool outside. A group would give another pool for each statement. */
+  private final Map<Route, Connection> byRoute = new HashMap<>();
+
+  private FollowingConnection(
+      CovenantTransactionManager transactions,
+      Function<CovenantTransaction, DataSource> chosen,
+      Predicate<String> isUnreachable)
       throws SQLException {
     this.transactions = transactions;
     this.transaction = transactions.getTransaction();
     this.chosen = chosen;
-    firstPool = chosen.get();
+    this.isUnreachable = isUnreachable;
+    firstPool = chosen.apply(transaction);
     first = firstPool.getConnection();
   }
 
-  static Object open(CovenantTransactionManager transactions, Supplier<DataSource> chosen)
+  /**
+   * @param chosen gives the pool for the thread's key
+   * @param isUnreachable whether that pool is not the one that a key means
+   */
+  static Object open(
+      CovenantTransactionManager transactions,
+      Function<CovenantTransaction, DataSource> chosen,
+      Predicate<String> isUnreachable)
       throws SQLException {
+    return proxy(Connection.class, new FollowingConnection(transactions, chosen, isUnreachable));
+  }
+
+  private static Object proxy(Class<?> type, InvocationHandler handler) {
     return Proxy.newProxyInstance(
-        FollowingConnection.class.getClassLoader(),
-        new Class<?>[] {Connection.class},
-        new FollowingConnection(transactions, chosen));
+        FollowingConnection.class.getClassLoader(), new Class<?>[] {type}, handler);
   }
 
   @Override
@@ -66,31 +85,65 @@ final class FollowingConnection implements InvocationHandler {
       return this;
     }
     if (name.equals("close")) {
-      byKey.values().stream().filter(one -> one != first).forEach(JdbcUtils::closeConnection);
+      others().forEach(JdbcUtils::closeConnection);
     }
-    return AopUtils.invokeJoinpointUsingReflection(
-        STATEMENTS.contains(name) ? route() : first, method, arguments);
+    if (name.equals("rollback") && arguments != null && others().findAny().isPresent()) {
+      throw transaction.refuse(
+          "CANNOT_JOIN", "a savepoint covers only one database of a router; use a NESTED method");
+    }
+    return STATEMENTS.contains(name)
+        ? statement(method, arguments)
+        : AopUtils.invokeJoinpointUsingReflection(first, method, arguments);
   }
 
-  private Connection route() throws SQLException {
-    String key = DynamicRouter.key();
-    ConnectionHolder bound =
-        key.equals(firstKey) || !transaction.equals(transactions.getTransaction())
-            ? null
-            : holder();
-    if (bound == null) {
-      return first;
+  private Stream<Connection> others() {
+    return byRoute.values().stream().filter(one -> one != null && one != first);
+  }
+
+  private Object statement(Method method, Object[] arguments) throws Throwable {
+    ConnectionHolder bound = DynamicRouter.key().equals(firstKey) ? null : holder();
+    Route route =
+        new Route(
+            bound == null ? firstKey : DynamicRouter.key(), transactions.getTransaction() != null);
+    if (bound != null && !byRoute.containsKey(route)) {
+      byRoute.put(route, connect(chosen.apply(transaction), bound));
     }
-    if (!byKey.containsKey(key)) {
-      byKey.put(key, connect(chosen.get(), bound));
-    }
-    return byKey.get(key);
+    Connection target =
+        isUnreachable.test(route.key) ? null : bound == null ? first : byRoute.get(route);
+    Object statement =
+        AopUtils.invokeJoinpointUsingReflection(target == null ? first : target, method, arguments);
+    return target == null ? onlyReading(statement, method.getReturnType(), route.key) : statement;
+  }
+
+  /** As in plain Spring, a replica's reads stay where they see the transaction's writes. */
+  private Object onlyReading(Object statement, Class<?> type, String key) {
+    return proxy(
+        type,
+        (self, method, arguments) -> {
+          String name = method.getName();
+          if (name.equals("equals")) {
+            return self == arguments[0];
+          }
+          if (!name.matches("execute.*(Update|Batch)")) {
+            Object result = AopUtils.invokeJoinpointUsingReflection(statement, method, arguments);
+            // Only the result of this call says whether it was a query.
+            if (!name.equals("execute") || (Boolean) result) {
+              return result;
+            }
+          }
+          String why =
+              "a write under @DS(\"%s\") would reach another database, because its pool has no name;"
+                  + " name each pool with covenant.beans.NAME=BEAN/KEY";
+          throw transaction.refuse("CANNOT_JOIN", why.formatted(key));
+        });
   }
 
   private Connection connect(DataSource pool, ConnectionHolder bound) throws SQLException {
-    // As in plain Spring, a replica's reads stay where they see the transaction's writes.
-    if (pool == firstPool || !Routes.reachesCovenant(pool)) {
+    if (pool == firstPool) {
       return first;
+    }
+    if (!Routes.reachesCovenant(pool) && Routes.reachesCovenant(firstPool)) {
+      return null;
     }
     if (!(bound.getConnectionHandle() instanceof SimpleConnectionHandle)) {
       String why =

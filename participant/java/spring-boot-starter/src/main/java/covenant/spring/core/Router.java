@@ -42,7 +42,10 @@ public interface Router {
       router.getResolvedDataSources().forEach((key, pool) -> pools.put(String.valueOf(key), pool));
       DataSource fallback = router.getResolvedDefaultDataSource();
       if (fallback != null && !pools.containsValue(fallback)) {
-        pools.put("default", fallback);
+        DataSource namesake = pools.put("default", fallback);
+        if (namesake != null) {
+          pools.put("default-key", namesake);
+        }
       }
       return pools;
     }
