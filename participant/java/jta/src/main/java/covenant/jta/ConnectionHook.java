@@ -36,6 +36,9 @@ public interface ConnectionHook {
   /** This thread has written in its transaction, or has added an event, an operation or a call. */
   void changed();
 
+  /** A connection is about to make a statement in the thread's transaction. */
+  default void beforeStatement(Owner owner, Predicate<Connection> isIt) {}
+
   /**
    * Does what a call of commit or rollback on a connection means to the framework.
    *

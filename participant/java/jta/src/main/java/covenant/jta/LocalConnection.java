@@ -202,6 +202,9 @@ final class LocalConnection implements InvocationHandler {
         findOwner(current);
       }
       workedFor = WORK.contains(name) ? current : workedFor;
+      if (WORK.contains(name) && !isApart()) {
+        hook.beforeStatement(owner, this::isBehind);
+      }
     }
     if (guarded == null) {
       take(current == null ? source.own() : source.within(current));

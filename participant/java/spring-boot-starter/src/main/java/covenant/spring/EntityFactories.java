@@ -95,9 +95,7 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
 
   private void listenTo(LocalContainerEntityManagerFactoryBean factory) {
     var transactions = beans.getBean(CovenantTransactionManager.class);
-    if (!BoundEntities.isJta(factory)) {
-      EntityEvents.listenTo(factory.getNativeEntityManagerFactory(), transactions);
-    }
+    EntityEvents.listenTo(factory.getNativeEntityManagerFactory(), transactions);
     if (Routes.routerIn(factory.getDataSource()) instanceof DynamicRouter router) {
       RoutedEntities.listenTo(factory.getNativeEntityManagerFactory(), router, transactions);
     }

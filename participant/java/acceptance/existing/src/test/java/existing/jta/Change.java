@@ -60,6 +60,27 @@ enum Change {
         var remark = office.first().remark();
         office.inMethod(() -> office.entities.persist(remark));
       }),
+  CASCADE_AND_SAVE(
+      "1 open none 1, 2 open none 1",
+      office -> {
+        Ticket ticket = office.tickets.save(new Ticket(2));
+        ticket.remark();
+        office.tickets.save(ticket);
+      }),
+  OUTDATED_AND_SAVED(
+      "1 closed desk 1",
+      office -> {
+        Ticket ticket = office.first();
+        office.inMethod(() -> office.first().assign());
+        office.tickets.save(ticket.close());
+      }),
+  DETACHED(
+      Change.BEFORE,
+      office -> {
+        Ticket ticket = office.first();
+        office.entities.detach(ticket);
+        ticket.close();
+      }),
   ORPHAN("1 open none 0", office -> office.first().remarks.clear()),
   DELETE("", office -> office.tickets.delete(office.first().close()));
 

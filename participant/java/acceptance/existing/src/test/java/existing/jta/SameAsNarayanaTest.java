@@ -72,12 +72,14 @@ class SameAsNarayanaTest {
         .isEqualTo(
             table(
                 """
-      lost: USER AFTER_SAVE CASCADE FIND_BY_ID LOADED_TWICE ORPHAN PASSED_TO_A_METHOD REFERENCE
-      lost: USER SAVED_AND_LOADED_AGAIN
-      lost: USER_IN_VIEW AFTER_SAVE CASCADE COPIED_BY_HAND DELETE FIND_BY_ID ORPHAN
-      lost: USER_IN_VIEW PASSED_TO_A_METHOD REFERENCE SAVE
-      """));
-    assertThat(play("covenant.mode=jta")).isEqualTo(table("refused: USER AFTER_SAVE LOADED_TWICE"));
+                wrong: USER AFTER_SAVE CASCADE FIND_BY_ID LOADED_TWICE ORPHAN PASSED_TO_A_METHOD REFERENCE
+                wrong: USER SAVED_AND_LOADED_AGAIN OUTDATED_AND_SAVED
+                duplicate key: USER CASCADE_AND_SAVE
+                wrong: USER_IN_VIEW AFTER_SAVE CASCADE COPIED_BY_HAND DELETE FIND_BY_ID ORPHAN
+                wrong: USER_IN_VIEW PASSED_TO_A_METHOD REFERENCE SAVE OUTDATED_AND_SAVED
+                """));
+    assertThat(play("covenant.mode=jta"))
+        .isEqualTo(table("refused: USER AFTER_SAVE LOADED_TWICE OUTDATED_AND_SAVED"));
   }
 
   @Test
@@ -87,14 +89,14 @@ class SameAsNarayanaTest {
         .isEqualTo(
             table(
                 """
-      lost: METHOD OWN_ENTITY_MANAGER
-      rolled back: LISTENER LOADED_TWICE OWN_ENTITY_MANAGER
-      rolled back: LISTENER_WITH_METHOD OWN_ENTITY_MANAGER
-      needs JTA: USER AFTER_SAVE CASCADE FIND FIND_BY_ID LOADED_TWICE ORPHAN
-      needs JTA: USER OWN_ENTITY_MANAGER PASSED_TO_A_METHOD QUERY REFERENCE
-      needs JTA: USER_IN_VIEW AFTER_SAVE CASCADE FIND FIND_BY_ID ORPHAN
-      needs JTA: USER_IN_VIEW OWN_ENTITY_MANAGER QUERY REFERENCE
-      """));
+                wrong: METHOD OWN_ENTITY_MANAGER
+                rolled back: LISTENER LOADED_TWICE OWN_ENTITY_MANAGER
+                rolled back: LISTENER_WITH_METHOD OWN_ENTITY_MANAGER
+                needs JTA: USER AFTER_SAVE CASCADE FIND FIND_BY_ID LOADED_TWICE ORPHAN
+                needs JTA: USER OWN_ENTITY_MANAGER PASSED_TO_A_METHOD QUERY REFERENCE OUTDATED_AND_SAVED
+                needs JTA: USER_IN_VIEW AFTER_SAVE CASCADE FIND FIND_BY_ID ORPHAN
+                needs JTA: USER_IN_VIEW OWN_ENTITY_MANAGER QUERY REFERENCE
+                """));
   }
 
   /** Each line has a result, a way to begin, and the changes with that result. */
@@ -136,7 +138,7 @@ class SameAsNarayanaTest {
             assertThat(rows()).as(name).isEqualTo(Change.BEFORE);
             unstored.put(name, describe(failure));
           } else if (!rows().equals(change.after)) {
-            unstored.put(name, "lost");
+            unstored.put(name, "wrong");
           }
         }
       }
@@ -146,6 +148,9 @@ class SameAsNarayanaTest {
 
   private static String describe(Throwable failure) {
     String message = NestedExceptionUtils.getMostSpecificCause(failure).getMessage();
+    if (message.contains("duplicate key")) {
+      return "duplicate key";
+    }
     return message.contains("covenant.mode=jta")
         ? "needs JTA"
         : message.contains("CANNOT_JOIN") ? "refused" : message;

@@ -10,12 +10,16 @@ import covenant.testing.Servers;
 import existing.several.Depot.Crate;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
+import jakarta.transaction.UserTransaction;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
+import java.util.function.IntConsumer;
 import java.util.function.Supplier;
+import java.util.stream.IntStream;
 import javax.sql.DataSource;
+import org.hibernate.SessionFactory;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -30,12 +34,14 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.core.env.Environment;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.jta.JtaTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 import org.springframework.util.ClassUtils;
 
@@ -182,6 +188,69 @@ class OnJtaTest {
                         });
               }
               assertThat(InDepot.counts()).isEqualTo("0 2");
+            });
+  }
+
+  @Test
+  void inLocalModeALoopOverManyEntitiesFlushesOnlyWhenThatMatters() {
+    application
+        .withPropertyValues("covenant.mode=local")
+        .run(
+            context -> {
+              App app = new App(context);
+              var statistics =
+                  context
+                      .getBean(EntityManagerFactory.class)
+                      .unwrap(SessionFactory.class)
+                      .getStatistics();
+              statistics.setStatisticsEnabled(true);
+              var stock = new JdbcTemplate(context.getBean("two", DataSource.class));
+              IntConsumer add =
+                  id ->
+                      app.method("second")
+                          .executeWithoutResult(status -> app.entities().persist(new Crate(id)));
+              app.method("jta")
+                  .executeWithoutResult(
+                      status -> {
+                        app.count();
+                        IntStream.range(1, 500).forEach(add);
+                        assertThat(statistics.getFlushCount()).isLessThan(101);
+                        assertThat(
+                                stock.queryForObject("SELECT count(*) FROM crate", Integer.class))
+                            .isEqualTo(500);
+                        add.accept(500);
+                        app.method("first").execute(other -> null);
+                        add.accept(501);
+                        app.entities().clear();
+                        IntStream.range(502, 700).forEach(add);
+                      });
+              assertThat(Servers.sql("stock", "SELECT count(*) FROM crate")).containsExactly("700");
+            });
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"jta", "local"})
+  void aNewTransactionDoesNotUseTheViewOfAUserTransaction(String mode) {
+    application
+        .withPropertyValues("covenant.mode=" + mode)
+        .run(
+            context -> {
+              App app = new App(context);
+              var factory = context.getBean(EntityManagerFactory.class);
+              var apart = app.method("second");
+              apart.setPropagationBehavior(Propagation.REQUIRES_NEW.value());
+              try (EntityManager view = factory.createEntityManager()) {
+                TransactionSynchronizationManager.bindResource(
+                    factory, new EntityManagerHolder(view));
+                context.getBean(UserTransaction.class).begin();
+                app.count();
+                apart.execute(status -> app.entities().find(Crate.class, 0).n += 5);
+                context.getBean(UserTransaction.class).rollback();
+              } finally {
+                TransactionSynchronizationManager.unbindResource(factory);
+              }
+              assertThat(InDepot.counts()).isEqualTo("0 5");
+              assertThat(TransactionSynchronizationManager.getResourceMap()).isEmpty();
             });
   }
 

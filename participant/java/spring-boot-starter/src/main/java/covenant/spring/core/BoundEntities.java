@@ -54,7 +54,7 @@ public final class BoundEntities {
     if (entities != null
         && factory instanceof EntityManagerFactoryInfo info
         && info.getJpaDialect() != null) {
-      Object before = info.getJpaDialect().prepareTransaction(entities, false, null);
+      Object before = info.getJpaDialect().prepareTransaction(withoutProxy(entities), false, null);
       return () -> info.getJpaDialect().cleanupTransaction(before);
     }
     return () -> {};
@@ -65,7 +65,7 @@ public final class BoundEntities {
     EntityManager entities = of(factory);
     return factory instanceof EntityManagerFactoryInfo
         && isHibernates(entities)
-        && HibernateSessions.isEmpty(entities);
+        && HibernateSessions.size(entities) == 0;
   }
 
   /** Flushes the thread's EntityManager of a factory, if it has joined. */

@@ -5,6 +5,7 @@ import covenant.spring.core.EntityCopy.Row;
 import jakarta.persistence.EntityManagerFactory;
 import jakarta.transaction.Status;
 import java.util.Collections;
+import java.util.List;
 import java.util.Set;
 import java.util.WeakHashMap;
 import org.hibernate.Hibernate;
@@ -21,6 +22,7 @@ import org.hibernate.event.spi.MergeEventListener;
 import org.hibernate.event.spi.PersistContext;
 import org.hibernate.event.spi.PersistEvent;
 import org.hibernate.event.spi.PersistEventListener;
+import org.hibernate.event.spi.PostCollectionUpdateEvent;
 import org.hibernate.event.spi.PostDeleteEvent;
 import org.hibernate.event.spi.PostDeleteEventListener;
 import org.hibernate.event.spi.PostLoadEvent;
@@ -28,6 +30,7 @@ import org.hibernate.event.spi.PostLoadEventListener;
 import org.hibernate.event.spi.PostUpdateEvent;
 import org.hibernate.event.spi.PostUpdateEventListener;
 import org.hibernate.persister.entity.EntityPersister;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /**
  * Tells {@link LateChanges} what the sessions of a factory do, through Hibernate's event system.
@@ -58,17 +61,32 @@ public final class EntityEvents
       registry.getEventListenerGroup(EventType.DELETE).appendListener(events);
       registry.getEventListenerGroup(EventType.POST_UPDATE).appendListener(events);
       registry.getEventListenerGroup(EventType.POST_DELETE).appendListener(events);
+      registry
+          .getEventListenerGroup(EventType.POST_COLLECTION_UPDATE)
+          .appendListener(event -> onUpdate(event, factory));
+      registry
+          .getEventListenerGroup(EventType.EVICT)
+          .appendListener(
+              event -> LateChanges.ofThread().forEach(one -> one.detached(event.getObject())));
+      registry
+          .getEventListenerGroup(EventType.CLEAR)
+          .appendListener(
+              event -> LateChanges.ofThread().forEach(one -> one.cleared(event.getSession())));
     }
   }
 
-  /** A local session joins only if Spring or the application asks for that. */
-  private void watchIfUnjoined(EventSource session, boolean writes) {
-    if (JtaRoots.isCurrent(transactions)
-        && transactions.getStatus() == Status.STATUS_ACTIVE
-        && session != null
-        && !session.getTransactionCoordinator().getTransactionCoordinatorBuilder().isJta()
-        && !session.isTransactionInProgress()) {
-      LateChanges.of(transactions).watch(session, false);
+  /** A session of no method never joins if it is local, and flushes only at the commit with JTA. */
+  private void watchIfStray(EventSource session, boolean writes) {
+    if (session == null || !JtaRoots.isCurrent(transactions)) {
+      return;
+    }
+    boolean isStray =
+        session.getTransactionCoordinator().getTransactionCoordinatorBuilder().isJta()
+            ? (writes || !TransactionSynchronizationManager.isSynchronizationActive())
+                && !BoundEntities.isBound(session)
+            : !session.isTransactionInProgress();
+    if (isStray && transactions.getStatus() == Status.STATUS_ACTIVE) {
+      LateChanges.of(transactions).watch(session);
       if (writes) {
         LateChanges.of(transactions).expectFlush(session);
       }
@@ -77,7 +95,7 @@ public final class EntityEvents
 
   @Override
   public void onPostLoad(PostLoadEvent event) {
-    watchIfUnjoined(event.getSession(), false);
+    watchIfStray(event.getSession(), false);
     for (LateChanges changes : LateChanges.ofThread()) {
       changes.loaded(
           event.getSession(), event.getEntity(), new Row(event.getPersister(), event.getId()));
@@ -86,8 +104,7 @@ public final class EntityEvents
 
   @Override
   public void onPersist(PersistEvent event) {
-    watchIfUnjoined(event.getSession(), true);
-    LateChanges.ofThread().forEach(changes -> changes.persisted(event.getObject()));
+    watchIfStray(event.getSession(), true);
   }
 
   @Override
@@ -97,12 +114,12 @@ public final class EntityEvents
 
   @Override
   public void onMerge(MergeEvent event) {
-    watchIfUnjoined(event.getSession(), true);
+    watchIfStray(event.getSession(), true);
     Object given = event.getOriginal();
     for (LateChanges changes : LateChanges.ofThread()) {
       if (Hibernate.isInitialized(given)
           && Hibernate.unproxy(given) != Hibernate.unproxy(event.getResult())) {
-        changes.merged(Hibernate.unproxy(given));
+        changes.merged(Hibernate.unproxy(given), Hibernate.unproxy(event.getResult()));
       }
     }
   }
@@ -114,7 +131,7 @@ public final class EntityEvents
 
   @Override
   public void onDelete(DeleteEvent event) {
-    watchIfUnjoined(event.getSession(), true);
+    watchIfStray(event.getSession(), true);
   }
 
   @Override
@@ -133,10 +150,26 @@ public final class EntityEvents
     }
   }
 
+  private static void onUpdate(PostCollectionUpdateEvent event, SessionFactoryImplementor factory) {
+    for (LateChanges changes : LateChanges.ofThread()) {
+      var model = factory.getMappingMetamodel();
+      String role = event.getCollection().getRole();
+      if (event.getCollection() instanceof List
+          && role != null
+          && !model.getCollectionDescriptor(role).isInverse()) {
+        Row row =
+            new Row(
+                model.getEntityDescriptor(event.getAffectedOwnerEntityName()),
+                event.getAffectedOwnerIdOrNull());
+        changes.listUpdated(event.getAffectedOwnerOrNull(), row, role);
+      }
+    }
+  }
+
   @Override
   public void onPostDelete(PostDeleteEvent event) {
     for (LateChanges changes : LateChanges.ofThread()) {
-      changes.deleted(new Row(event.getPersister(), event.getId()));
+      changes.deleted(event.getEntity(), new Row(event.getPersister(), event.getId()));
     }
   }
 

@@ -176,10 +176,15 @@ public abstract class Guest {
       throw new UnexpectedRollbackException("the method was marked for rollback");
     }
     if (!hasOwnSessions()) {
-      flushShared(definition.isReadOnly());
+      flushAtEnd();
     } else if (!definition.isReadOnly()) {
       TransactionSynchronizationUtils.triggerFlush();
     }
+  }
+
+  /** Later SQL must see what a method has changed in a session that it shares. */
+  protected void flushAtEnd() {
+    flushShared(definition.isReadOnly());
   }
 
   /** No database can undo the method's statements alone. */

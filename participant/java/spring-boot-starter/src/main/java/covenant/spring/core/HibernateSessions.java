@@ -28,8 +28,13 @@ public final class HibernateSessions {
     ((Session) entities).doWork(connection -> connection.isWrapperFor(ConnectionHook.class));
   }
 
-  static boolean isEmpty(EntityManager entities) {
-    return ((Session) entities).getStatistics().getEntityCount() == 0;
+  public static int size(EntityManager entities) {
+    return ((Session) entities).getStatistics().getEntityCount();
+  }
+
+  public static boolean isIdle(EntityManager entities) {
+    var context = ((SharedSessionContractImplementor) entities).getPersistenceContextInternal();
+    return !context.isFlushing() && context.getCascadeLevel() == 0 && context.isLoadFinished();
   }
 
   static boolean isDirty(EntityManager entities) {

@@ -1,7 +1,11 @@
 package covenant.spring.core;
 
 import covenant.jta.CovenantTransactionManager;
+import java.util.HashMap;
+import java.util.Map;
 import java.util.Set;
+import org.springframework.transaction.support.ResourceHolderSupport;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /**
  * Knows which transactions were begun through JTA: by a UserTransaction, or by a JTA manager such
@@ -26,7 +30,8 @@ public final class JtaRoots {
 
   static void begun(CovenantTransactionManager transactions) {
     if (!IS_MANAGERS.get()) {
-      mark(transactions);
+      transactions.putResource(
+          JtaRoots.class, Set.copyOf(TransactionSynchronizationManager.getResourceMap().keySet()));
       if (CAN_WATCH) {
         LateChanges.watchUnjoined(transactions);
       }
@@ -34,7 +39,27 @@ public final class JtaRoots {
   }
 
   static void mark(CovenantTransactionManager transactions) {
-    transactions.putResource(JtaRoots.class, true);
+    transactions.putResource(JtaRoots.class, Set.of());
+  }
+
+  /**
+   * Takes the sessions off the thread that are older than a UserTransaction and have joined it.
+   * Their callbacks have ended with the first method, so Spring leaves them. The result undoes
+   * that.
+   */
+  static Runnable suspendOlder(CovenantTransactionManager transactions) {
+    Map<Object, Object> aside = new HashMap<>();
+    if (isCurrent(transactions)) {
+      for (Object key : (Set<?>) transactions.getResource(JtaRoots.class)) {
+        if (Proxies.is(key, "jakarta.persistence.EntityManagerFactory")
+            && TransactionSynchronizationManager.getResource(key)
+                instanceof ResourceHolderSupport open
+            && open.isSynchronizedWithTransaction()) {
+          aside.put(key, TransactionSynchronizationManager.unbindResource(key));
+        }
+      }
+    }
+    return () -> aside.forEach(TransactionSynchronizationManager::bindResource);
   }
 
   /** Whether the thread has such a transaction. */

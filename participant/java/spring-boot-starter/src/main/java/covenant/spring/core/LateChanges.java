@@ -39,8 +39,10 @@ final class LateChanges implements Synchronization {
 
   /**
    * @param isRouted its statements might go to another database at the commit
+   * @param isSprings the application cannot use it once it has left the thread
    */
-  private record Watched(SessionImplementor session, boolean isRouted, List<EntityCopy> copies) {}
+  private record Watched(
+      SessionImplementor session, boolean isRouted, boolean isSprings, List<EntityCopy> copies) {}
 
   private final CovenantTransaction transaction;
   private final Set<LateChanges> ofThread = OF_THREAD.get();
@@ -50,7 +52,7 @@ final class LateChanges implements Synchronization {
   /** The objects that have a row. One that is not watched has no value. */
   private final Map<Object, EntityCopy> stored = new IdentityHashMap<>();
 
-  /** The sessions that have not joined, and were asked to write something. */
+  /** The sessions outside any method that were asked to write something, and have not yet. */
   private final Set<Object> unflushed = ConcurrentHashMap.newKeySet();
 
   private LateChanges(CovenantTransaction transaction) {
@@ -104,7 +106,8 @@ final class LateChanges implements Synchronization {
   }
 
   private synchronized void watchAll(SessionImplementor session, boolean isRouted) {
-    if (watch(session, isRouted)) {
+    if (sessions.putIfAbsent(session, new Watched(session, isRouted, true, new ArrayList<>()))
+        == null) {
       for (var one : session.getPersistenceContextInternal().reentrantSafeEntityEntries()) {
         loaded(
             session, one.getKey(), new Row(one.getValue().getPersister(), one.getValue().getId()));
@@ -112,9 +115,10 @@ final class LateChanges implements Synchronization {
     }
   }
 
-  /** Watches what a session loads from now on. It returns false if that was so already. */
-  synchronized boolean watch(SessionImplementor session, boolean isRouted) {
-    return sessions.putIfAbsent(session, new Watched(session, isRouted, new ArrayList<>())) == null;
+  /** Watches what a session loads from now on. */
+  synchronized void watch(SessionImplementor session) {
+    sessions.computeIfAbsent(
+        session, unused -> new Watched(session, false, false, new ArrayList<>()));
   }
 
   synchronized void loaded(Object session, Object entity, Row row) {
@@ -145,15 +149,30 @@ final class LateChanges implements Synchronization {
     }
   }
 
-  synchronized void persisted(Object entity) {
-    stored.putIfAbsent(entity, null);
+  synchronized void detached(Object entity) {
+    stored.replace(entity, null);
   }
 
-  synchronized void merged(Object entity) {
+  /** Outside any method, the shared EntityManager passes a clear to a new session. It means all. */
+  synchronized void cleared(Object session) {
+    Watched own = sessions.get(session);
+    if (own == null && TransactionSynchronizationManager.isSynchronizationActive()) {
+      return;
+    }
+    for (Watched watched : own == null ? sessions.values() : List.of(own)) {
+      for (EntityCopy copy : watched.copies) {
+        stored.remove(copy.entity);
+        byRow.computeIfPresent(
+            copy.row, (row, all) -> all.remove(copy) && all.isEmpty() ? null : all);
+      }
+      watched.copies.clear();
+    }
+  }
+
+  synchronized void merged(Object entity, Object result) {
     EntityCopy copy = stored.putIfAbsent(entity, null);
     if (copy != null) {
-      copy.isSaved |= copy.changes(stored::containsKey).length > 0;
-      copy.accept();
+      copy.saveAs(result);
     }
   }
 
@@ -170,10 +189,9 @@ final class LateChanges implements Synchronization {
         int[] changes = copy.changes(stored::containsKey);
         if (changes.length > 0 && copy.agrees(state, changes)) {
           // The application has copied the changes by itself.
-          merged(copy.entity);
+          copy.saveAs(entity);
         }
-        copy.isStale |=
-            row.persister().isVersioned() || written == null || !copy.agrees(state, written);
+        copy.hearOf(entity, state, written);
       }
     }
     // A loop that updates one row must not visit all its earlier objects each time.
@@ -184,8 +202,17 @@ final class LateChanges implements Synchronization {
     }
   }
 
-  synchronized void deleted(Row row) {
-    byRow.getOrDefault(row, List.of()).forEach(copy -> stored.remove(copy.entity));
+  synchronized void listUpdated(Object entity, Row row, String role) {
+    byRow.getOrDefault(row, List.of()).stream()
+        .filter(copy -> copy.entity != entity)
+        .forEach(copy -> copy.staleLists.add(role));
+  }
+
+  synchronized void deleted(Object entity, Row row) {
+    for (EntityCopy copy : byRow.getOrDefault(row, List.of())) {
+      copy.isSaved |= copy.entity != entity;
+      stored.remove(copy.entity);
+    }
   }
 
   /** Whether a session will flush at the commit. */
@@ -207,37 +234,35 @@ final class LateChanges implements Synchronization {
   private void settle(Watched watched, Set<Row> changedRows) {
     SessionImplementor session = watched.session;
     boolean isJta = session.getTransactionCoordinator().getTransactionCoordinatorBuilder().isJta();
-    if (!session.isOpenOrWaitingForAutoClose() && unflushed.contains(session)) {
+    if (!isJta && !session.isOpenOrWaitingForAutoClose() && unflushed.contains(session)) {
       throw refuse(
           "an EntityManager that had not joined was closed with unwritten changes",
           "call its joinTransaction()",
           isJta);
     }
-    String changed = null;
+    List<EntityCopy> changed = new ArrayList<>();
     for (EntityCopy copy : List.copyOf(watched.copies)) {
-      if (!isCurrent(session, copy)) {
+      if (copy.hasOverwritten) {
+        throw refuseTwins(copy, isJta);
+      }
+      if (!isCurrent(session, copy) || copy.changes(null).length == 0) {
         continue;
       }
-      if (copy.changes(stored::containsKey).length > 0) {
-        changed = copy.row.persister().getEntityName();
-        if (copy.isStale || !changedRows.add(copy.row)) {
-          throw refuse(
-              "two objects for one row of "
-                  + changed
-                  + " were changed, and one would overwrite the other",
-              "do that work in one @Transactional method",
-              isJta);
-        }
-      } else if (copy.isSaved
-          && copy.isStale
-          && writes(session)
-          && !BoundEntities.isBound(session)) {
-        // Its own session would write the saved changes again, over later ones.
-        session.getPersistenceContextInternal().setReadOnly(copy.entity, true);
+      int[] changes = copy.changes(stored::containsKey);
+      if (changes.length == 0) {
+        // It only lists children that were saved by themselves.
+        copy.isSaved = true;
+      } else if (copy.canFlush(changes) && changedRows.add(copy.row)) {
+        changed.add(copy);
+      } else {
+        throw refuseTwins(copy, isJta);
       }
     }
-    if (changed == null
-        || writes(session)
+    if (writes(session)) {
+      leaveOutSaved(watched, Set.copyOf(changed), isJta);
+      return;
+    }
+    if (changed.isEmpty()
         || (session.isOpen() && !session.isDefaultReadOnly() && !session.isDirty())) {
       return;
     }
@@ -247,7 +272,7 @@ final class LateChanges implements Synchronization {
         || watched.copies.stream().anyMatch(copy -> copy.isSaved)) {
       throw refuse(
           "a change to an entity of "
-              + changed
+              + changed.get(0).row.persister().getEntityName()
               + " would never be written, because no EntityManager of the transaction has it",
           "save the entity",
           isJta);
@@ -256,6 +281,35 @@ final class LateChanges implements Synchronization {
       session.joinTransaction();
     }
     ((Session) session).setHibernateFlushMode(FlushMode.AUTO);
+  }
+
+  /** A session would write again what another one has saved, and insert new children twice. */
+  private void leaveOutSaved(Watched watched, Set<EntityCopy> changed, boolean isJta) {
+    SessionImplementor session = watched.session;
+    if (session.isOpen() && (!watched.isSprings || BoundEntities.isBound(session))) {
+      return;
+    }
+    var context = session.getPersistenceContextInternal();
+    for (EntityCopy copy : watched.copies) {
+      if (!copy.isSaved) {
+        continue;
+      }
+      if (changed.isEmpty() && !unflushed.contains(session)) {
+        ((Session) session).setHibernateFlushMode(FlushMode.MANUAL);
+      } else if (copy.hasSavedCollection) {
+        throw refuseTwins(copy, isJta);
+      } else if (!changed.contains(copy) && context.isEntryFor(copy.entity)) {
+        context.setReadOnly(copy.entity, true);
+      }
+    }
+  }
+
+  private AbortedException refuseTwins(EntityCopy copy, boolean isJta) {
+    String why = "two objects for one row of %s were changed, and one would overwrite the other";
+    return refuse(
+        why.formatted(copy.row.persister().getEntityName()),
+        "do that work in one @Transactional method",
+        isJta);
   }
 
   /** False if the application has deleted, refreshed or detached the entity. */

@@ -186,16 +186,18 @@ public class SpringTransactions extends JtaTransactionManager {
     }
   }
 
-  private record Suspended(Object transaction, Runnable resumeSessions) {}
+  private record Suspended(Object transaction, Runnable resumeSessions, Runnable resumeOlder) {}
 
   @Override
   protected Object doSuspend(Object method) {
     Runnable resumeSessions = sessions.suspend();
-    return new Suspended(super.doSuspend(method), resumeSessions);
+    Runnable resumeOlder = JtaRoots.suspendOlder(transactions);
+    return new Suspended(super.doSuspend(method), resumeSessions, resumeOlder);
   }
 
   @Override
   protected void doResume(Object method, Object suspended) {
+    ((Suspended) suspended).resumeOlder.run();
     ((Suspended) suspended).resumeSessions.run();
     super.doResume(method, ((Suspended) suspended).transaction);
   }

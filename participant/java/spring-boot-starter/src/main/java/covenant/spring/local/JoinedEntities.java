@@ -10,6 +10,7 @@ import covenant.spring.core.Proxies;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityTransaction;
 import jakarta.persistence.RollbackException;
+import jakarta.transaction.Status;
 import jakarta.transaction.Synchronization;
 import java.util.List;
 import org.springframework.dao.support.DataAccessUtils;
@@ -27,6 +28,7 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * then updates its second-level cache.
  */
 final class JoinedEntities implements TransactionSynchronization {
+  private final CovenantTransactionManager transactions;
   private final CovenantTransaction transaction;
   private final EntityManager entities;
   private final EntityTransaction local;
@@ -35,6 +37,8 @@ final class JoinedEntities implements TransactionSynchronization {
   private Runnable allowFlushes;
 
   private boolean hasEnded;
+  private final boolean isReadOnly =
+      TransactionSynchronizationManager.isCurrentTransactionReadOnly();
 
   /** False for a session of Hibernate's own kind of factory. */
   private final boolean outlivesClose;
@@ -50,6 +54,7 @@ final class JoinedEntities implements TransactionSynchronization {
 
   private JoinedEntities(CovenantTransactionManager transactions, EntityManager entities) {
     this.transaction = transactions.getTransaction();
+    this.transactions = transactions;
     this.entities = entities;
     this.local = entities.getTransaction();
     this.outlivesClose =
@@ -102,7 +107,7 @@ final class JoinedEntities implements TransactionSynchronization {
         transactions, entities, TransactionSynchronizationManager.isCurrentTransactionReadOnly());
     LocalCalls.begin(ConnectionHook.Owner.GUEST, joined::begin);
     transactions.putResource(entities, joined);
-    joined.writeBeforeCommit(transactions);
+    joined.writeBeforeCommit();
     TransactionSynchronizationManager.registerSynchronization(joined);
     joined.isOlder = dialect == null || BoundEntities.isBound(entities);
     if (!joined.isOlder) {
@@ -139,7 +144,7 @@ final class JoinedEntities implements TransactionSynchronization {
     if (detaches) {
       joined.write();
     } else {
-      joined.writeBeforeCommit(transactions);
+      joined.writeBeforeCommit();
     }
     return joined;
   }
@@ -150,7 +155,13 @@ final class JoinedEntities implements TransactionSynchronization {
         && joined.isOlder;
   }
 
-  private void writeBeforeCommit(CovenantTransactionManager transactions) {
+  static boolean flushesAtCommit(CovenantTransactionManager transactions, EntityManager entities) {
+    return transactions.getResource(entities) instanceof JoinedEntities joined
+        && !joined.isReadOnly
+        && !joined.isOlder;
+  }
+
+  private void writeBeforeCommit() {
     transactions.registerInterposedSynchronization(
         new Synchronization() {
           @Override
@@ -176,6 +187,15 @@ final class JoinedEntities implements TransactionSynchronization {
       allowFlushes = HibernateSessions.writeAll(entities);
     } else {
       end(true);
+    }
+  }
+
+  /** Spring binds its own holder again when it resumes, which knows of no owed flush. */
+  @Override
+  public void suspend() {
+    if (transactions.getStatus() == Status.STATUS_ACTIVE
+        && transactions.getResource(OwedFlushes.class) instanceof OwedFlushes owed) {
+      owed.pay();
     }
   }
 

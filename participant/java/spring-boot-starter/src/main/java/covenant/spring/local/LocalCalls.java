@@ -33,6 +33,16 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
     CHANGES.set(CHANGES.get() + 1);
   }
 
+  @Override
+  public void beforeStatement(Owner owner, Predicate<Connection> isIt) {
+    if (transactions.getResource(OwedFlushes.class) instanceof OwedFlushes owed
+        && (owner == Owner.APPLICATION
+            || isBound(isIt)
+            || Part.all().anyMatch(part -> holds(part.holder, isIt)))) {
+      owed.pay();
+    }
+  }
+
   static void begin(Owner owner, Runnable step) {
     with(BEGINNING, owner, step);
   }

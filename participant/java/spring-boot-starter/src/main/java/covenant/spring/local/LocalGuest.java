@@ -106,6 +106,16 @@ final class LocalGuest extends Guest {
   }
 
   @Override
+  protected void flushAtEnd() {
+    if (definition.isReadOnly()
+        || !manager.hasEntities()
+        || !JtaRoots.isCurrent(transactions)
+        || !OwedFlushes.defer(transactions, manager.resource())) {
+      super.flushAtEnd();
+    }
+  }
+
+  @Override
   protected void fail() {
     if (!definition.isReadOnly() || hasChanged()) {
       super.fail();
