@@ -95,7 +95,8 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
 
   private void listenTo(LocalContainerEntityManagerFactoryBean factory) {
     var transactions = beans.getBean(CovenantTransactionManager.class);
-    EntityEvents.listenTo(factory.getNativeEntityManagerFactory(), transactions);
+    EntityEvents.listenTo(
+        factory.getNativeEntityManagerFactory(), factory.getDataSource(), transactions);
     if (Routes.routerIn(factory.getDataSource()) instanceof DynamicRouter router) {
       RoutedEntities.listenTo(factory.getNativeEntityManagerFactory(), router, transactions);
     }

@@ -49,7 +49,7 @@ import org.springframework.transaction.support.TransactionTemplate;
 
 /** The pools behind baomidou's dynamic-datasource take part by properties alone. */
 class DynamicTest {
-  private static final String ADD = "INSERT INTO parcel VALUES (1)";
+  private static final String ADD = "INSERT INTO packet VALUES (1)";
   private static final String POOL = "spring.datasource.dynamic.datasource.%s.url=%s";
 
   static class Routes {
@@ -65,12 +65,12 @@ class DynamicTest {
     }
   }
 
-  @Entity(name = "parcel")
-  static class Parcel {
+  @Entity(name = "packet")
+  static class Packet {
     @Id int n = 1;
   }
 
-  interface Parcels {
+  interface Packets {
     @Insert(ADD)
     void add();
   }
@@ -120,14 +120,14 @@ class DynamicTest {
 
   @BeforeEach
   void empty() {
-    Servers.table("orders", "parcel", "(n int)");
-    Servers.table("stock", "parcel", "(n int)");
+    Servers.table("orders", "packet", "(n int)");
+    Servers.table("stock", "packet", "(n int)");
   }
 
   private static String counts() {
-    return Servers.sql("orders", "SELECT n FROM parcel").size()
+    return Servers.sql("orders", "SELECT n FROM packet").size()
         + " "
-        + Servers.sql("stock", "SELECT n FROM parcel").size();
+        + Servers.sql("stock", "SELECT n FROM packet").size();
   }
 
   private record App(ApplicationContext context) {
@@ -205,12 +205,12 @@ class DynamicTest {
               var router = context.getBean(DynamicRoutingDataSource.class);
               var myBatis = new SqlSessionFactoryBean();
               myBatis.setDataSource(router);
-              myBatis.getObject().getConfiguration().addMapper(Parcels.class);
-              Parcels parcels =
-                  new SqlSessionTemplate(myBatis.getObject()).getMapper(Parcels.class);
+              myBatis.getObject().getConfiguration().addMapper(Packets.class);
+              Packets packets =
+                  new SqlSessionTemplate(myBatis.getObject()).getMapper(Packets.class);
               for (Runnable add :
                   List.<Runnable>of(
-                      app::add, app::addOnConnection, parcels::add, () -> app.inMethod(app::add))) {
+                      app::add, app::addOnConnection, packets::add, () -> app.inMethod(app::add))) {
                 assertAtomic(app, app::inMethod, add);
                 assertAtomic(app, app::inRun, add);
               }
@@ -240,7 +240,7 @@ class DynamicTest {
                           app.inMethod(
                               () -> {
                                 app.add();
-                                app.routes().inCopy(parcels::add);
+                                app.routes().inCopy(packets::add);
                               }))
                   .hasStackTraceContaining("its pool has no name");
 
@@ -274,10 +274,10 @@ class DynamicTest {
               var entities =
                   SharedEntityManagerCreator.createSharedEntityManager(
                       context.getBean(EntityManagerFactory.class));
-              Runnable add = () -> app.inMethod(() -> entities.persist(new Parcel()));
+              Runnable add = () -> app.inMethod(() -> entities.persist(new Packet()));
               Servers.sql("stock", ADD);
               for (Runnable work :
-                  List.of(add, () -> entities.remove(entities.find(Parcel.class, 1)))) {
+                  List.of(add, () -> entities.remove(entities.find(Packet.class, 1)))) {
                 assertThatThrownBy(() -> app.inMethod(() -> app.routes().inStock(work)))
                     .hasStackTraceContaining("inside Covenant.run");
               }
@@ -332,7 +332,7 @@ class DynamicTest {
                         .inCopy(
                             () ->
                                 app.inMethod(
-                                    () -> app.jdbc().queryForList("SELECT n FROM parcel")));
+                                    () -> app.jdbc().queryForList("SELECT n FROM packet")));
                   });
               for (Runnable add : List.<Runnable>of(app::add, app::addOnConnection)) {
                 assertThatThrownBy(() -> app.inMethod(() -> app.routes().inStock(add)))

@@ -61,9 +61,12 @@ class OnJtaTest {
     }
 
     @Bean
-    LocalContainerEntityManagerFactoryBean entities(DataSource two, Environment environment) {
+    LocalContainerEntityManagerFactoryBean entities(
+        DataSource one, DataSource two, Environment environment) {
       return Depot.factory(
-          environment.containsProperty("routed") ? Depot.router(() -> "a", Map.of("a", two)) : two);
+          environment.containsProperty("routed")
+              ? Depot.router(Depot.SHARD::get, Map.of("a", two, "b", one))
+              : two);
     }
 
     @Bean
@@ -100,6 +103,7 @@ class OnJtaTest {
 
   @BeforeEach
   void fill() {
+    Depot.SHARD.set("a");
     for (String database : List.of("orders", "stock")) {
       Servers.table(database, "crate", "(id int PRIMARY KEY, n int, version int)");
       Servers.sql(database, "INSERT INTO crate VALUES (0, 0, 0)");
@@ -251,6 +255,27 @@ class OnJtaTest {
               }
               assertThat(InDepot.counts()).isEqualTo("0 5");
               assertThat(TransactionSynchronizationManager.getResourceMap()).isEmpty();
+            });
+  }
+
+  @Test
+  void entitiesWithOneIdInTwoShardsAreNotOneRow() {
+    application
+        .withPropertyValues("covenant.mode=local", "routed=true")
+        .run(
+            context -> {
+              App app = new App(context);
+              app.method("jta")
+                  .executeWithoutResult(
+                      status -> {
+                        app.method("second")
+                            .execute(inner -> app.entities().find(Crate.class, 0))
+                            .n++;
+                        Depot.SHARD.set("b");
+                        app.method("second")
+                            .execute(inner -> app.entities().find(Crate.class, 0).n++);
+                      });
+              assertThat(InDepot.counts()).isEqualTo("1 1");
             });
   }
 

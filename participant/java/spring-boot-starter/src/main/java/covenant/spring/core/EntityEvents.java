@@ -8,6 +8,7 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Set;
 import java.util.WeakHashMap;
+import javax.sql.DataSource;
 import org.hibernate.Hibernate;
 import org.hibernate.engine.spi.SessionFactoryImplementor;
 import org.hibernate.event.service.spi.EventListenerRegistry;
@@ -44,16 +45,18 @@ public final class EntityEvents
         PostDeleteEventListener {
   private static final Set<Object> FACTORIES = Collections.newSetFromMap(new WeakHashMap<>());
   private final CovenantTransactionManager transactions;
+  private final boolean isRouted;
 
-  private EntityEvents(CovenantTransactionManager transactions) {
+  private EntityEvents(CovenantTransactionManager transactions, boolean isRouted) {
+    this.isRouted = isRouted;
     this.transactions = transactions;
   }
 
   /** It does nothing for another provider's factory, or a second time. */
   public static synchronized void listenTo(
-      EntityManagerFactory any, CovenantTransactionManager transactions) {
+      EntityManagerFactory any, DataSource source, CovenantTransactionManager transactions) {
     if (any instanceof SessionFactoryImplementor factory && FACTORIES.add(factory)) {
-      EntityEvents events = new EntityEvents(transactions);
+      EntityEvents events = new EntityEvents(transactions, Routes.isRouter(source));
       EventListenerRegistry registry = factory.getEventEngine().getListenerRegistry();
       registry.getEventListenerGroup(EventType.POST_LOAD).appendListener(events);
       registry.getEventListenerGroup(EventType.PERSIST).appendListener(events);
@@ -86,7 +89,7 @@ public final class EntityEvents
                 && !BoundEntities.isBound(session)
             : !session.isTransactionInProgress();
     if (isStray && transactions.getStatus() == Status.STATUS_ACTIVE) {
-      LateChanges.of(transactions).watch(session);
+      LateChanges.of(transactions).watch(session, isRouted);
       if (writes) {
         LateChanges.of(transactions).expectFlush(session);
       }

@@ -99,7 +99,7 @@ final class LateChanges implements Synchronization {
           && isChosen.test(key)
           && (source == null || Routes.reachesCovenant(source))) {
         EntityEvents.listenTo(
-            ((SharedSessionContractImplementor) session).getFactory(), transactions);
+            ((SharedSessionContractImplementor) session).getFactory(), source, transactions);
         of(transactions).watchAll(session, Routes.isRouter(source));
       }
     }
@@ -116,15 +116,20 @@ final class LateChanges implements Synchronization {
   }
 
   /** Watches what a session loads from now on. */
-  synchronized void watch(SessionImplementor session) {
+  synchronized void watch(SessionImplementor session, boolean isRouted) {
     sessions.computeIfAbsent(
-        session, unused -> new Watched(session, false, false, new ArrayList<>()));
+        session, unused -> new Watched(session, isRouted, false, new ArrayList<>()));
   }
 
   synchronized void loaded(Object session, Object entity, Row row) {
     Watched watched = sessions.get(session);
     if (watched == null) {
       return;
+    }
+    if (writes(watched.session)
+        && (watched.isRouted || watched.session.getTenantIdentifierValue() != null)) {
+      // Another session's entity with this id may be in another database.
+      row = new Row(row.persister(), new Object());
     }
     EntityCopy copy = row.persister().isMutable() ? new EntityCopy(entity, row) : null;
     stored.put(entity, copy);

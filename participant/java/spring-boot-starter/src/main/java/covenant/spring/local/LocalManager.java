@@ -43,7 +43,8 @@ final class LocalManager {
       standIn = subclass(own, ours);
     } catch (RuntimeException | LinkageError e) {
       String why =
-          "the starter cannot run beneath the transaction manager %s (%s); correct that, upgrade the starter, or set covenant.mode=jta";
+          "the starter cannot run beneath the transaction manager %s (%s); correct that,"
+              + " upgrade the starter, or set covenant.mode=jta";
       throw new IllegalStateException(why.formatted(manager.name(), e.getMessage()), e);
     }
     standIn.setNestedTransactionAllowed(own.isNestedTransactionAllowed() || manager.hasEntities());
