@@ -175,8 +175,13 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
       }
       return Proxies.around(pool, (Proxies.OfRouter) call -> call.proceed());
     }
+    // A router that is outside may get its pools only after the start.
     List<DataSource> unknown =
-        Routes.unknownIn(pool).stream().filter(one -> one == pool || !seen.contains(one)).toList();
+        wiring.outside().contains(name)
+            ? List.of()
+            : Routes.unknownIn(pool).stream()
+                .filter(one -> one == pool || !seen.contains(one))
+                .toList();
     nameTargets(name, pool);
     if (!unknown.isEmpty() && (database != null || Routes.reachesCovenant(pool))) {
       warnOfUnknown(name, unknown.get(0));

@@ -27,6 +27,7 @@ import org.springframework.context.annotation.Primary;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.AbstractDataSource;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.jta.JtaTransactionManager;
@@ -188,6 +189,23 @@ class ModesTest {
     DataSource router(@Qualifier("pool") DataSource pool) {
       return new Homemade(pool);
     }
+  }
+
+  static class Unresolved extends AbstractRoutingDataSource {
+    @Override
+    public void afterPropertiesSet() {}
+
+    @Override
+    protected Object determineCurrentLookupKey() {
+      return null;
+    }
+  }
+
+  @Test
+  void aRouterThatIsOutsideNeedsNoPoolsAtTheStart() {
+    bare.withBean("later", Unresolved.class)
+        .withPropertyValues("covenant.outside=later", "covenant.databases.orders.url=" + URL)
+        .run(ModesTest::assertAtomic);
   }
 
   @Test

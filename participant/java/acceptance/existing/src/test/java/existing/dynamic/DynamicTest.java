@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.baomidou.dynamic.datasource.DynamicRoutingDataSource;
 import com.baomidou.dynamic.datasource.annotation.DS;
+import com.baomidou.dynamic.datasource.annotation.DSTransactional;
 import com.baomidou.dynamic.datasource.provider.DynamicDataSourceProvider;
 import com.baomidou.dynamic.datasource.spring.boot.autoconfigure.DynamicDataSourceAutoConfiguration;
 import covenant.jta.Covenant;
@@ -43,6 +44,8 @@ import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
 import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -56,6 +59,11 @@ class DynamicTest {
     /** It is the group of stock_1. */
     @DS("stock")
     public void inStock(Runnable work) {
+      work.run();
+    }
+
+    @DSTransactional
+    public void inRoutersTransaction(Runnable work) {
       work.run();
     }
 
@@ -339,6 +347,58 @@ class DynamicTest {
                     .hasStackTraceContaining("covenant.beans.NAME=BEAN/KEY");
               }
               assertThat(counts()).isEqualTo("1 0");
+            });
+  }
+
+  @Test
+  void whatWouldEndOnlyAPartOfTheWorkIsRefused() {
+    named
+        .withUserConfiguration(OnJdbc.class)
+        .withPropertyValues("covenant.mode=local")
+        .run(
+            context -> {
+              App app = new App(context);
+              assertThatThrownBy(
+                      () -> app.routes().inRoutersTransaction(() -> app.inMethod(app::add)))
+                  .hasStackTraceContaining("use @Transactional in its place");
+              var method =
+                  new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
+              Consumer<TransactionStatus> undoing =
+                  status -> {
+                    Object savepoint = status.createSavepoint();
+                    app.routes().inStock(app::add);
+                    status.rollbackToSavepoint(savepoint);
+                  };
+              assertThatThrownBy(() -> method.executeWithoutResult(undoing))
+                  .hasStackTraceContaining("use a NESTED method");
+              assertThat(counts()).isEqualTo("0 0");
+            });
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"jta", "local"})
+  void aNestedMethodUndoesItsWorkInAllPools(String mode) {
+    named
+        .withUserConfiguration(OnJdbc.class)
+        .withPropertyValues("covenant.mode=" + mode)
+        .run(
+            context -> {
+              App app = new App(context);
+              var nested =
+                  new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
+              nested.setPropagationBehavior(Propagation.NESTED.value());
+              app.inMethod(
+                  () -> {
+                    app.add();
+                    nested.executeWithoutResult(
+                        status -> {
+                          app.add();
+                          app.routes().inStock(app::add);
+                          status.setRollbackOnly();
+                        });
+                    app.routes().inStock(app::add);
+                  });
+              assertThat(counts()).isEqualTo("1 1");
             });
   }
 
