@@ -4,7 +4,7 @@
 //! * calls of callers and operators, and frames of sessions, each from a bounded queue;
 //! * the responses to sagas' HTTP requests;
 //! * the journal's durable LSN: `Event::Durable`;
-//! * the clock: `Event::Tick` exactly at the machine's next deadline, `Event::Clock` once a second;
+//! * the clock: `Event::Tick` exactly at the machine's next deadline, and once a second;
 //! * checkpoints that finished, and slices of expiring outcomes;
 //! * the shutdown signal: new work is refused, and the loop ends when nothing is in progress or the time is up.
 //!
@@ -56,7 +56,7 @@ pub(crate) const TOO_LONG_MS: Millis = 60_000;
 /// How many inputs of one kind one round of the loop takes.
 const MAX_ROUND: usize = 256;
 
-/// How often the machine is told the wall clock.
+/// How often the loop does its periodic work, such as expiry.
 const CLOCK_PERIOD: Duration = Duration::from_secs(1);
 
 /// The loop's whole state: the transaction machine, and one part for each subject.
@@ -204,7 +204,7 @@ impl Driver {
             self.update_phase();
             self.hand_over_if_full();
         }
-        self.step(Event::Clock(wall));
+        self.step(Event::Tick);
     }
 
     /// Updates the list of disconnected participants, and drops outdated entries about participants.
@@ -228,6 +228,13 @@ impl Driver {
         times.fold(Instant::now() + CLOCK_PERIOD, Instant::min)
     }
 
+    /// Sets the time of the next step. A wall time that was computed from an older reading could lag, and would then
+    /// date a decision before its request.
+    fn read_clocks(&mut self) {
+        self.clock.step_time = self.clock.now();
+        self.machine.set_clock(self.clock.step_time, unix_millis());
+    }
+
     fn step(&mut self, event: Event) {
         let effects = self.decide(event);
         self.perform(effects);
@@ -237,7 +244,7 @@ impl Driver {
     fn decide(&mut self, event: Event) -> Vec<Effect> {
         // The messages of a frame share one reading of the clock.
         if !matches!(event, Event::Message { .. }) {
-            self.clock.step_time = self.clock.now();
+            self.read_clocks();
         }
         let is_tick = matches!(event, Event::Tick);
         self.operators.tally.executes += u64::from(matches!(event, Event::Execute { .. }));

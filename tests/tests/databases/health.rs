@@ -308,8 +308,7 @@ async fn a21_a_clock_that_is_set_back_keeps_no_locks_and_is_shown_if_it_stops_co
     clock.step(-STEP_MS.cast_signed())?;
     databases.shows(1, "status", "needs.0.code=CLOCK_BEHIND").await?;
     clock.step(0)?;
-    // The state machine is told the clock once a second, and refuses the present time until then.
-    eventually(async || databases.begin(LONG)?.outcome().await?.is("NOT_FOUND")).await?;
+    databases.begin(LONG)?.outcome().await?.is("NOT_FOUND")?;
     commits(&databases, 3).await?;
     databases.shows(0, "status", "needs=[]").await?;
     hold(&databases, "3").await

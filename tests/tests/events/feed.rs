@@ -1,7 +1,8 @@
 //! The feed: which events exist, their ids and order, and what consumers can rely on (protocol.md, section 12).
 
 use covenant_client::v1::{self, CommittedEvent, DeadLetterState};
-use covenant_client::{Error, Event, Outcome, Subscription, Transaction};
+use covenant_client::{Error, Event, Outcome, Subscription, Transaction, from_timestamp, unix_now};
+use covenant_tests::chaos::clock::{self, Clock};
 use covenant_tests::prelude::*;
 pub(crate) use covenant_tests::relay::publish;
 
@@ -273,5 +274,27 @@ async fn the_python_consumer_of_the_guide_goes_on_after_a_restart() -> Result<()
     let data = r#"{"from":"ledger-a/alice","to":"ledger-b/bob","amount":"#;
     let line = |n| format!(r#"T{n}/1 ledger-a/alice {data}{n},"currency":"THB"}}"#);
     assert_eq!(consumer.stdout(), [line(1), line(2)]);
+    Ok(())
+}
+
+/// With an earlier time, `--since` and `--from` would leave out a transaction that began after the given moment.
+#[tokio::test]
+async fn an_event_has_the_time_that_the_clock_showed_at_its_commit() -> Result<()> {
+    let plan = Plan::new()?;
+    let clock = Clock::new(&clock::build(plan.directory())?, &plan.directory().join("clock"))?;
+    let plan = plan.with(Who::Coordinator, |launch| clock.governs(launch));
+    let cluster = plan.start().await?;
+    let mut reader = Reader::open(&cluster).await?;
+    for position in 1..=10_u64 {
+        // After a step, any older reading of the clock is clearly too early.
+        let ahead = position * 500;
+        clock.step(ahead.cast_signed())?;
+        let began = unix_now() + ahead;
+        publish(&cluster, &format!("T{position}"), &[event("a", 1)]).await?;
+        let call = began..=unix_now() + ahead;
+        let time = reader.up_to(position).await?[0].time;
+        let time = time.as_ref().and_then(from_timestamp).context("no time")?;
+        assert!(call.contains(&time), "{time} is outside {call:?}");
+    }
     Ok(())
 }

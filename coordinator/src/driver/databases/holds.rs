@@ -128,7 +128,7 @@ impl Driver {
         names: &[Name],
         limit_ms: Millis,
     ) -> Result<oneshot::Receiver<()>, Status> {
-        self.clock.step_time = self.clock.now();
+        self.read_clocks();
         let begun = self.machine.begin_hold(self.clock.step_time, id, names, limit_ms);
         begun.map_err(refused)?;
         let (waiter, drained) = oneshot::channel();
@@ -157,7 +157,7 @@ impl Driver {
 
     /// Ends a hold, and returns its databases if it has lasted.
     pub(crate) fn release_hold(&mut self, id: u64) -> Result<Vec<Name>, Status> {
-        self.clock.step_time = self.clock.now();
+        self.read_clocks();
         let (result, effects) = self.machine.release_hold(self.clock.step_time, id);
         self.observe_step(false, &effects);
         self.perform(effects);

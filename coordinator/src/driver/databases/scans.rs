@@ -76,7 +76,7 @@ impl Driver {
     }
 
     fn step_resource(&mut self, event: ResourceEvent) {
-        self.clock.step_time = self.clock.now();
+        self.read_clocks();
         let effects = self.machine.step_resource(self.clock.step_time, event);
         self.observe_step(false, &effects);
         self.perform(effects);

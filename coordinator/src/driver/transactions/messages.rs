@@ -25,7 +25,7 @@ impl Driver {
                 self.step(Event::Joined { session, hello });
             }
             FromSession::Frame(messages, released) => {
-                self.clock.step_time = self.clock.now();
+                self.read_clocks();
                 self.operators.tally.received += messages.len() as u64;
                 for (message, events) in messages {
                     if !events.is_empty() {

@@ -284,9 +284,7 @@ impl Coordinator {
     pub fn step(&mut self, now: Millis, event: Event) -> Vec<Effect> {
         self.advance_to(now);
         match event {
-            Event::Clock(wall) => {
-                self.clock_offset = i64::try_from(wall).unwrap_or(i64::MAX) - now.cast_signed();
-            }
+            Event::Clock(wall) => self.set_clock(now, wall),
             Event::Execute {
                 request,
                 execute,
@@ -327,6 +325,11 @@ impl Coordinator {
         }
         self.fire();
         core::mem::take(&mut self.effects)
+    }
+
+    /// Says what the wall clock shows at `now`. Unlike [`Event::Clock`], it is not a step and fires no timer.
+    pub fn set_clock(&mut self, now: Millis, wall: UnixMillis) {
+        self.clock_offset = i64::try_from(wall).unwrap_or(i64::MAX) - now.cast_signed();
     }
 
     fn advance_to(&mut self, now: Millis) {
