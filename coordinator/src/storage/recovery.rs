@@ -112,7 +112,7 @@ pub(crate) fn recover(
         sagas,
     } = warm.map_or_else(|| Indexes::open(readers), Ok)?;
     let checkpoint = opened.replay.checkpoint_lsn();
-    // Read both clocks together: the machine computes later times as this wall time plus the monotonic time elapsed.
+    // Read both clocks together: the machine computes timelines from this wall time plus the monotonic time elapsed.
     let started = Instant::now();
     let identity = Identity {
         new_lineage: Lineage(random()?),

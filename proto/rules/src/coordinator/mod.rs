@@ -117,6 +117,8 @@ pub struct Coordinator {
     started: UnixMillis,
     /// Wall clock minus monotonic clock, as last told.
     clock_offset: i64,
+    /// The offset for timelines. It ignores noise, so that a time which is shown twice stays the same.
+    shown_offset: Noted<i64>,
     now: Millis,
     serving: bool,
     durable: DurableState,
@@ -186,11 +188,13 @@ impl Coordinator {
         for quarantined in durable.quarantined.iter().chain(&identity.quarantined) {
             quarantine.insert(quarantined);
         }
+        let clock_offset = i64::try_from(identity.started).unwrap_or(i64::MAX);
         let mut machine = Self {
             lineage: durable.lineage.unwrap_or(identity.new_lineage),
             incarnation: Incarnation::of_coordinator(0, identity.bits),
             started: identity.started,
-            clock_offset: i64::try_from(identity.started).unwrap_or(i64::MAX),
+            clock_offset,
+            shown_offset: Noted(clock_offset),
             now: 0,
             serving: false,
             quarantine,
@@ -330,6 +334,9 @@ impl Coordinator {
     /// Says what the wall clock shows at `now`. Unlike [`Event::Clock`], it is not a step and fires no timer.
     pub fn set_clock(&mut self, now: Millis, wall: UnixMillis) {
         self.clock_offset = i64::try_from(wall).unwrap_or(i64::MAX) - now.cast_signed();
+        if self.clock_offset.abs_diff(self.shown_offset.0) > CLOCK_NOISE_MS {
+            self.shown_offset.0 = self.clock_offset;
+        }
     }
 
     fn advance_to(&mut self, now: Millis) {
@@ -485,6 +492,9 @@ impl Coordinator {
 
 /// The most timers that one step fires. The rest stay due, so the next `Tick` follows at once.
 const MAX_FIRED: usize = 1_024;
+
+/// Rounding, or a pause between reading the two clocks, may change their difference by this much.
+const CLOCK_NOISE_MS: Millis = 100;
 
 /// A new log's birth is dated back by this much, for callers whose clocks lag (section 2).
 const BIRTH_MARGIN_MS: Millis = 5_000;

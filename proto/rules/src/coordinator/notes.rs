@@ -151,7 +151,7 @@ impl Coordinator {
             .filter_map(|(at, moment)| Some((at?, moment)))
             .collect();
         moments.sort();
-        let wall = |at: Millis| u64::try_from(self.clock_offset.saturating_add_unsigned(at)).unwrap_or(0);
+        let wall = |at: Millis| u64::try_from(self.shown_offset.0.saturating_add_unsigned(at)).unwrap_or(0);
         Timeline {
             moments: moments
                 .into_iter()

@@ -120,3 +120,17 @@ fn what_was_decided_by_hand_is_not_counted_as_in_doubt() {
         (None, None)
     );
 }
+
+#[test]
+fn a_timeline_moves_when_the_clock_is_set_but_not_with_its_noise() {
+    let mut bench = preparing();
+    for (wall, shown) in [
+        (START + 1, 0),
+        (START - 1, 0),
+        (START + 5_000, 5_000),
+        (START + 5_040, 5_000),
+    ] {
+        bench.step(Event::Clock(wall));
+        assert_eq!(moments(&bench, 1)[0], (shown, Moment::Executed));
+    }
+}
