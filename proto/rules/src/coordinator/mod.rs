@@ -38,6 +38,7 @@ mod transaction;
 mod undecidable;
 mod unforced;
 mod view;
+mod wall_clock;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -331,14 +332,6 @@ impl Coordinator {
         core::mem::take(&mut self.effects)
     }
 
-    /// Says what the wall clock shows at `now`. Unlike [`Event::Clock`], it is not a step and fires no timer.
-    pub fn set_clock(&mut self, now: Millis, wall: UnixMillis) {
-        self.clock_offset = i64::try_from(wall).unwrap_or(i64::MAX) - now.cast_signed();
-        if self.clock_offset.abs_diff(self.shown_offset.0) > CLOCK_NOISE_MS {
-            self.shown_offset.0 = self.clock_offset;
-        }
-    }
-
     fn advance_to(&mut self, now: Millis) {
         assert!(
             now >= self.now,
@@ -441,17 +434,6 @@ impl Coordinator {
         }));
     }
 
-    /// The last reported wall clock, advanced by the monotonic clock.
-    fn wall(&self) -> UnixMillis {
-        u64::try_from(self.clock_offset.saturating_add_unsigned(self.now)).unwrap_or(0)
-    }
-
-    /// A time for a decision: the wall clock, but never before an earlier decision.
-    fn decide_time(&mut self) -> UnixMillis {
-        self.last_decided = self.last_decided.max(self.wall());
-        self.last_decided
-    }
-
     fn mint(&mut self) -> Xid {
         let xid = Xid {
             lineage: self.lineage,
@@ -492,9 +474,6 @@ impl Coordinator {
 
 /// The most timers that one step fires. The rest stay due, so the next `Tick` follows at once.
 const MAX_FIRED: usize = 1_024;
-
-/// Rounding, or a pause between reading the two clocks, may change their difference by this much.
-const CLOCK_NOISE_MS: Millis = 100;
 
 /// A new log's birth is dated back by this much, for callers whose clocks lag (section 2).
 const BIRTH_MARGIN_MS: Millis = 5_000;
