@@ -20,6 +20,7 @@ pub mod etcd;
 pub mod expect;
 pub mod grpc_frames;
 pub mod load;
+pub mod machine;
 pub mod markdown;
 pub mod measure;
 pub mod metrics;

@@ -2,7 +2,6 @@
 //!
 //! Cargo runs test programs one after the other. These tests mostly wait, so they are one program and their waits overlap.
 
-mod cargo_install;
 mod cluster;
 mod events;
 mod monitoring;

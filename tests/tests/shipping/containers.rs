@@ -6,11 +6,9 @@
 use std::fs::read_to_string;
 
 use covenant_tests::chaos::private::ran_in_child;
+use covenant_tests::machine::{Machine, start};
 use covenant_tests::network::Network;
 use covenant_tests::prelude::*;
-
-use super::deploy::Machine;
-use super::start;
 
 const NAMES: [&str; 3] = ["coordinator", LEDGER_A, LEDGER_B];
 

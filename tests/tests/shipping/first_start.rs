@@ -1,10 +1,9 @@
 //! A server creates a store only on request, and shows which store it has.
 
+use covenant_tests::machine::start;
 use covenant_tests::metrics::page;
 use covenant_tests::prelude::*;
 use covenant_tests::server::free_port;
-
-use super::start;
 
 #[tokio::test]
 async fn a_start_that_nobody_meant_creates_nothing() -> Result<()> {

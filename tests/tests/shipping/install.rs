@@ -2,45 +2,9 @@
 
 use std::path::Path;
 
+use covenant_tests::machine::{Machine, demo_and_serve, publish, start};
 use covenant_tests::postgres::Postgres;
 use covenant_tests::prelude::*;
-
-use super::deploy::Machine;
-use super::start;
-
-/// Commits the working tree into a new bare repository of this name, and returns its URL. Path and dates are fixed, so
-/// cargo builds an unchanged tree only once.
-pub(crate) fn publish(name: &str) -> Result<String> {
-    let bare = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    let script = r#"
-        unset GIT_DIR GIT_INDEX_FILE
-        export GIT_CONFIG_GLOBAL=/dev/null GIT_AUTHOR_DATE='@0 +0000' GIT_COMMITTER_DATE='@0 +0000'
-        rm -rf "$0" && git init --bare "$0"
-        export GIT_DIR="$0" GIT_WORK_TREE=.
-        git add . && git -c user.name=test -c user.email=test@localhost commit -m test"#;
-    program("sh -ec")
-        .arg(script)
-        .arg(&bare)
-        .dir(repository())
-        .output()?;
-    // The pip of Debian 12 rejects a URL without a host.
-    Ok(format!("file://localhost{}", bare.display()))
-}
-
-/// Runs the demo, then a coordinator and two ledgers, of which the second is this program.
-pub(crate) async fn demo_and_serve(machine: &Machine, kinds: &str, ledger: &str) -> Result<()> {
-    machine.run(&format!("covenant demo --ledgers {kinds}")).await?;
-    let joins = "--listen 127.0.0.1:0 --coordinator http://127.0.0.1:7400";
-    let mut running = Vec::new();
-    for server in [
-        "covenant serve --init --listen 127.0.0.1:7400",
-        &format!("covenant ledger --name ledger-a --data-dir a --open alice=1:THB {joins}"),
-        &format!("{ledger} --name ledger-b --data-dir b --open bob=0:THB {joins}"),
-    ] {
-        running.push(start(machine.sh(&format!("exec {server}"))).await?);
-    }
-    machine.transfers("http://127.0.0.1:7400").await
-}
 
 #[tokio::test]
 async fn the_archive_and_the_debian_package_install_and_their_units_start() -> Result<()> {
@@ -119,7 +83,7 @@ async fn check_installed(machine: &Machine, prefix: &str) -> Result<Vec<Process>
 
 #[tokio::test]
 async fn pip_installs_from_a_git_url() -> Result<()> {
-    let url = publish("pip.git")? + "#subdirectory=participant/python";
+    let url = publish(concat!(env!("CARGO_TARGET_TMPDIR"), "/pip.git"))? + "#subdirectory=participant/python";
     let machine = Machine::new()?;
     let venv = program("python3 -m venv").arg(machine.path("venv"));
     venv.exits(0).await?;
@@ -134,4 +98,23 @@ async fn pip_installs_from_a_git_url() -> Result<()> {
     );
     machine.run(&install).await?;
     demo_and_serve(&machine, "sled,python", "covenant-ledger-python").await
+}
+
+#[tokio::test]
+async fn the_unit_keeps_an_existing_metrics_address() -> Result<()> {
+    let file = std::fs::read_to_string(repository().join("deploy/systemd/coordinator.env"))?;
+    let options = file.split_once("\nCOORDINATOR_OPTIONS=").context("no options")?.1;
+    let line = format!("serve --data-dir data --listen 127.0.0.1:7400 {options}");
+    for (variable, value) in [
+        ("COVENANT_METRICS_LISTEN", "127.0.0.1:7422"),
+        ("COVENANT_CONFIG", "own.toml"),
+    ] {
+        let machine = Machine::new()?;
+        let own = machine.localize("127.0.0.1:7422");
+        std::fs::write(machine.path("own.toml"), format!("metrics_listen = {own:?}"))?;
+        let serve = covenant(machine.localize(&line)).dir(machine.path(""));
+        let (_running, ready) = start(serve.env(variable, machine.localize(value))).await?;
+        ensure!(ready.text("metrics_listen")? == own, "{variable}: {ready}");
+    }
+    Ok(())
 }

@@ -7,21 +7,20 @@ use std::fs::read_to_string;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use covenant_tests::metrics::page;
-use covenant_tests::network::commands;
-use covenant_tests::prelude::*;
-use covenant_tests::server::free_port;
-
-use super::start;
+use crate::metrics::page;
+use crate::network::commands;
+use crate::prelude::*;
+use crate::server::{READY_TIMEOUT, free_port};
 
 /// An empty machine: a root directory outside the checkout, and a free port for each port that deploy/ names.
-pub(crate) struct Machine {
+pub struct Machine {
     root: tempfile::TempDir,
     ports: Vec<(u16, String, Arc<tokio::net::TcpSocket>)>,
 }
 
 impl Machine {
-    pub(crate) fn new() -> Result<Self> {
+    /// Makes the directory and reserves the ports.
+    pub fn new() -> Result<Self> {
         let reserve = |named| free_port().map(|(free, held)| (named, free.to_string(), held));
         let ports = [7400, 7401, 7410, 7411, 7421, 7422, 9090].map(reserve);
         Ok(Self {
@@ -31,19 +30,20 @@ impl Machine {
         })
     }
 
-    pub(crate) fn path(&self, path: &str) -> PathBuf {
+    /// Where this path of the machine really is.
+    pub fn path(&self, path: &str) -> PathBuf {
         self.root.path().join(path.trim_start_matches('/'))
     }
 
     /// The text with this machine's ports.
-    pub(crate) fn localize(&self, text: &str) -> String {
+    pub fn localize(&self, text: &str) -> String {
         self.ports.iter().fold(text.to_owned(), |text, (named, free, _)| {
             text.replace(&format!("127.0.0.1:{named}"), free)
         })
     }
 
     /// A shell line in the root directory, with what is installed there first on the path.
-    pub(crate) fn sh(&self, line: &str) -> Cmd {
+    pub fn sh(&self, line: &str) -> Cmd {
         let root = self.root.path().display();
         let path =
             format!("{root}/usr/local/bin:{root}/usr/bin:{root}/venv/bin:/usr/bin:/usr/sbin:/bin:/sbin");
@@ -52,12 +52,12 @@ impl Machine {
     }
 
     /// Runs a shell line that must succeed.
-    pub(crate) async fn run(&self, line: &str) -> Result<Ran> {
+    pub async fn run(&self, line: &str) -> Result<Ran> {
         self.sh(line).timeout(Duration::from_secs(300)).exits(0).await
     }
 
     /// Runs the lines of a section of docs/operating/install.md that start with one of these programs.
-    pub(crate) async fn follow(&self, heading: &str, programs: &[&str]) -> Result<()> {
+    pub async fn follow(&self, heading: &str, programs: &[&str]) -> Result<()> {
         let lines = commands("install.md", heading)?.concat().replace(" /", " ./");
         for line in lines.lines() {
             if programs.iter().any(|name| line.starts_with(name)) {
@@ -68,14 +68,14 @@ impl Machine {
     }
 
     /// Starts the units of the coordinator, both ledgers and a relay, which are installed below this prefix.
-    pub(crate) async fn start_units(&self, prefix: &str) -> Result<Vec<Process>> {
+    pub async fn start_units(&self, prefix: &str) -> Result<Vec<Process>> {
         let config = self.path("etc/covenant/covenant.toml");
         std::fs::write(&config, self.localize(&read_to_string(&config)?))?;
         // These transfers have no events, so nothing is posted.
         let relay = "RELAY_OPTIONS=--to http://127.0.0.1:7401\nCOVENANT_WEBHOOK_SECRET=";
         std::fs::write(
             self.path("etc/covenant/relay-shop.env"),
-            [relay, covenant_tests::relay::SECRET].concat(),
+            [relay, crate::relay::SECRET].concat(),
         )?;
         let mut running = Vec::new();
         for (unit, instance) in [
@@ -133,7 +133,7 @@ impl Machine {
     }
 
     /// Sends a transfer from alice to bob; over TLS, as the README's operator.
-    pub(crate) async fn transfers(&self, endpoint: &str) -> Result<()> {
+    pub async fn transfers(&self, endpoint: &str) -> Result<()> {
         let line = self.localize(&format!("{TRANSFER} --amount 1 --endpoint {endpoint}"));
         let tls = endpoint
             .starts_with("https")
@@ -142,7 +142,7 @@ impl Machine {
     }
 
     /// Prometheus, with the files in this directory, loads the alerts and scrapes the three servers.
-    pub(crate) async fn is_watched(&self, directory: &str) -> Result<()> {
+    pub async fn is_watched(&self, directory: &str) -> Result<()> {
         let file = self.path(directory).join("prometheus.yml");
         std::fs::write(&file, self.localize(&read_to_string(&file)?).replace("15s", "1s"))?;
         let address = self.localize("127.0.0.1:9090");
@@ -158,21 +158,43 @@ impl Machine {
     }
 }
 
-#[tokio::test]
-async fn the_unit_keeps_an_existing_metrics_address() -> Result<()> {
-    let file = read_to_string(repository().join("deploy/systemd/coordinator.env"))?;
-    let options = file.split_once("\nCOORDINATOR_OPTIONS=").context("no options")?.1;
-    let line = format!("serve --data-dir data --listen 127.0.0.1:7400 {options}");
-    for (variable, value) in [
-        ("COVENANT_METRICS_LISTEN", "127.0.0.1:7422"),
-        ("COVENANT_CONFIG", "own.toml"),
+/// Starts a server and waits for its ready line.
+pub async fn start(server: Cmd) -> Result<(Process, Value)> {
+    let mut process = server.spawn()?;
+    let ready: Value = process.first_line(READY_TIMEOUT).await?.parse()?;
+    ready.has("ready=true")?;
+    Ok((process, ready))
+}
+
+/// Commits the working tree into a new bare repository at this path, and returns its URL. The dates are fixed, so
+/// cargo builds an unchanged tree only once.
+pub fn publish(bare: &str) -> Result<String> {
+    let script = r#"
+        unset GIT_DIR GIT_INDEX_FILE
+        export GIT_CONFIG_GLOBAL=/dev/null GIT_AUTHOR_DATE='@0 +0000' GIT_COMMITTER_DATE='@0 +0000'
+        rm -rf "$0" && git init --bare "$0"
+        export GIT_DIR="$0" GIT_WORK_TREE=.
+        git add . && git -c user.name=test -c user.email=test@localhost commit -m test"#;
+    program("sh -ec")
+        .arg(script)
+        .arg(bare)
+        .dir(repository())
+        .output()?;
+    // The pip of Debian 12 rejects a URL without a host.
+    Ok(format!("file://localhost{bare}"))
+}
+
+/// Runs the demo, then a coordinator and two ledgers, of which the second is this program.
+pub async fn demo_and_serve(machine: &Machine, kinds: &str, ledger: &str) -> Result<()> {
+    machine.run(&format!("covenant demo --ledgers {kinds}")).await?;
+    let joins = "--listen 127.0.0.1:0 --coordinator http://127.0.0.1:7400";
+    let mut running = Vec::new();
+    for server in [
+        "covenant serve --init --listen 127.0.0.1:7400",
+        &format!("covenant ledger --name ledger-a --data-dir a --open alice=1:THB {joins}"),
+        &format!("{ledger} --name ledger-b --data-dir b --open bob=0:THB {joins}"),
     ] {
-        let machine = Machine::new()?;
-        let own = machine.localize("127.0.0.1:7422");
-        std::fs::write(machine.path("own.toml"), format!("metrics_listen = {own:?}"))?;
-        let serve = covenant(machine.localize(&line)).dir(&machine.root);
-        let (_running, ready) = start(serve.env(variable, machine.localize(value))).await?;
-        ensure!(ready.text("metrics_listen")? == own, "{variable}: {ready}");
+        running.push(start(machine.sh(&format!("exec {server}"))).await?);
     }
-    Ok(())
+    machine.transfers("http://127.0.0.1:7400").await
 }

@@ -1,14 +1,9 @@
 //! `cargo install --git` on an empty [`Machine`].
-//!
-//! It compiles the product again. Tests start in the order of their names, so this one starts first and uses the processor
-//! time that the others leave.
 
 use std::path::{Path, PathBuf};
 
+use covenant_tests::machine::{Machine, demo_and_serve, publish};
 use covenant_tests::prelude::*;
-
-use crate::shipping::deploy::Machine;
-use crate::shipping::install::{demo_and_serve, publish};
 
 /// A build directory with the other people's crates that the tests were built with. It is a copy, because a library that is
 /// built again in place no longer fits those above it, and the tests that cargo compiles last would fail.
@@ -26,11 +21,11 @@ async fn copy_of_dependencies() -> Result<PathBuf> {
 
 #[tokio::test]
 async fn cargo_installs_from_a_git_url() -> Result<()> {
-    let (machine, url) = (Machine::new()?, publish("cargo.git")?);
+    let machine = Machine::new()?;
+    let url = publish(concat!(env!("CARGO_TARGET_TMPDIR"), "/cargo.git"))?;
     // With the tests' profile, cargo reuses most dependencies.
     let reuse = "--debug --target-dir target";
-    program("nice -n 19")
-        .arg(env!("CARGO"))
+    Cmd::new(env!("CARGO"))
         .words(format!(
             "install --locked --git {url:?} covenant --root usr/local {reuse}"
         ))
