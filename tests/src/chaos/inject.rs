@@ -8,9 +8,13 @@ use tokio::time::Instant;
 use super::callers::Counts;
 use super::nodes::{Node, Nodes, kill_database};
 use super::plan::{Cut, Fault, Injected};
+use crate::process::Process;
 
 /// The delay before restarting a process that a full disk ended, as a supervisor would wait.
 const STARVED_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a process may take to end after a write has failed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How much longer than planned a cut between hosts waits for a packet to lose. An idle session pings every 2 s.
 const PACKET_TIMEOUT: Duration = Duration::from_secs(3);
@@ -100,11 +104,18 @@ async fn starve(node: &Node, lasts: Duration) -> Result<bool> {
     let noticed = lines.iter().any(|line| line.contains("the disk is full"));
     disk.free()?;
     // A process that was starting may have hit the full disk, or may have come up.
-    if !state.server.process().has_ended()? && state.server.wait_ready().await.is_ok() {
+    let is_up = !state.server.process().has_ended()? && state.server.wait_ready().await.is_ok();
+    if is_up && !ends_by_its_last_write(state.server.process()).await {
         state.starved = false;
         return Ok(noticed || state.starved_ends > before);
     }
     node.record_end(&mut state, false)?;
     node.begin(&mut state).await?;
     Ok(noticed || state.starved_ends > before)
+}
+
+/// A write that fails in the last moment of a full disk ends the process only when there is room again.
+async fn ends_by_its_last_write(process: &mut Process) -> bool {
+    let names_the_disk = |line: &String| line.contains("No space left on device");
+    process.exited(EXIT_TIMEOUT).await.is_ok() && process.stderr().last().is_some_and(names_the_disk)
 }

@@ -42,8 +42,7 @@ impl Language {
         Ok(match self {
             Self::Go => Cmd::new(go_service().await?),
             Self::Java => {
-                let built = repository().join("participant/java/test-service/target/test-service.jar");
-                let jar = std::env::var_os("JAVA_SERVICE").map_or(built, Into::into);
+                let jar = repository().join("participant/java/test-service/target/test-service.jar");
                 ensure!(jar.exists(), "{} is missing; run tests/languages", jar.display());
                 program("java").words(BRIEF_JVM).arg("-jar").arg(jar)
             }

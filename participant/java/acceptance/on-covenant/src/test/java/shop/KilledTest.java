@@ -56,7 +56,8 @@ class KilledTest {
         Servers.await(
             "only the stock has committed",
             () -> shop().equals("[] [10, 9]") && agentToOrders.caught() > 0);
-        assertEquals(List.of(1, 0), Servers.prepared());
+        // MariaDB may show a branch's rows before its XA COMMIT has ended.
+        Servers.await("only the order is prepared", () -> Servers.prepared().equals(List.of(1, 0)));
 
         tillToCoordinator.hold("covenant-sql/");
         buy(till, "ink");

@@ -53,6 +53,8 @@ public abstract class ShopTests {
 
   @BeforeAll
   static void createTables() {
+    // A branch that a failed test left would block DROP TABLE for ever, and hide that failure.
+    Servers.awaitNothingPrepared();
     Servers.table(
         "orders",
         "purchase",
