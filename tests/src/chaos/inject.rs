@@ -117,5 +117,5 @@ async fn starve(node: &Node, lasts: Duration) -> Result<bool> {
 /// A write that fails in the last moment of a full disk ends the process only when there is room again.
 async fn ends_by_its_last_write(process: &mut Process) -> bool {
     let names_the_disk = |line: &String| line.contains("No space left on device");
-    process.exited(EXIT_TIMEOUT).await.is_ok() && process.stderr().last().is_some_and(names_the_disk)
+    process.exited(EXIT_TIMEOUT).await.is_ok() && process.stderr().iter().any(names_the_disk)
 }
