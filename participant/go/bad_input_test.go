@@ -296,6 +296,8 @@ func TestAStatementInsideALoopOverRows(t *testing.T) {
 
 func TestADeadlineThatHasPassed(t *testing.T) {
 	eachDriver(t, func(t *testing.T, s *shop, database string) {
+		// A deadline that passes during the first call of the coordinator gives COORDINATOR_UNREACHABLE.
+		succeed(t, s.run("", s.inserting(2)))
 		err := s.run("", func(ctx context.Context) error {
 			if err := s.insert(ctx, 1, "orders"); err != nil {
 				return err
