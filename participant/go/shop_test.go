@@ -130,9 +130,11 @@ func newShop(t *testing.T, changes ...func(*Config)) *shop {
 	return s
 }
 
-// drains waits, because pgxpool closes connections in the background.
+// drains waits, because pgxpool closes connections in the background. It may still count one after Close has returned.
 func drains(pool *pgxpool.Pool) bool {
-	pool.Close()
+	for until := time.Now().Add(testTimeout); pool.Stat().AcquiredConns() > 0 && time.Now().Before(until); {
+		time.Sleep(5 * time.Millisecond)
+	}
 	return pool.Stat().AcquiredConns() == 0
 }
 
