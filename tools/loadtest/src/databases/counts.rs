@@ -12,8 +12,12 @@ use super::tap::Tap;
 use crate::postgres::{Caller, DATABASES};
 use crate::servers::Servers;
 
-/// The transactions of each side. The lowest counts stand, because connecting, preparing statements and sweeping only add.
-const TRANSACTIONS: u64 = 20;
+/// The lowest counts stand, because connecting, preparing statements and sweeping only add. A side is done when this many
+/// transactions have had them.
+const CONFIRMATIONS: usize = 10;
+
+/// The most transactions of a side. On a slow disk, few of them fit between the things that an agent does by the clock.
+const MAX_TRANSACTIONS: usize = 100;
 
 /// Each agent sends a vote and an acknowledgement.
 const MESSAGES: u64 = 4;
@@ -33,21 +37,23 @@ pub(super) async fn count(stores: &mut Stores) -> Result<Vec<Object>, Failure> {
     let mut rows = Vec::new();
     for side in Side::ALL {
         let (caller, mut lowest) = (application.caller(side), [[u64::MAX; 4]; 2]);
-        for number in 0..TRANSACTIONS {
+        let mut seen = Vec::<[Vec<u64>; 2]>::new();
+        while seen.len() < MAX_TRANSACTIONS
+            && seen.iter().filter(|one| **one == lowest).count() < CONFIRMATIONS
+        {
             let before = received().await?;
             own.iter().chain(&of_agents).for_each(Tap::reset);
-            caller.transfer(number, 0).await?;
-            for (at, lowest) in lowest.iter_mut().enumerate() {
-                let counts = [&own[at], &of_agents[at]].map(Tap::counts).concat();
-                *lowest = std::array::from_fn(|which| lowest[which].min(counts[which]));
-            }
+            caller.transfer(seen.len() as u64, 0).await?;
+            let counts = [0, 1].map(|at| [&own[at], &of_agents[at]].map(Tap::counts).concat());
+            lowest = [0, 1].map(|at| std::array::from_fn(|which| lowest[at][which].min(counts[at][which])));
+            seen.push(counts);
             // The proofs that are read after the answer must not count for the next transaction.
             let until = Instant::now() + MAX_WAIT;
             while side == Side::Covenant && received().await? < before + MESSAGES && Instant::now() < until {
                 tokio::time::sleep(PAUSE).await;
             }
         }
-        stores.check(side.name(), TRANSACTIONS).await?;
+        stores.check(side.name(), seen.len() as u64).await?;
         rows.extend(lowest.into_iter().zip(stores.kinds()).map(|(counts, server)| {
             Object::default()
                 .with("side", side.name())
