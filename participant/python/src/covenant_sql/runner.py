@@ -152,8 +152,9 @@ class _Base(Generic[Tx]):
                         return Done(None, True, error.transaction_id)
                     core, value = in_doubt[error.transaction_id]
                     return Done(value, False, error.transaction_id, await core.confirm(self._io))
-                # The block may have let the error of another transaction pass.
-                is_own = isinstance(error, Error) and error.transaction_id == tx.id
+                # The block may have let the error of another transaction pass. One that it has made itself names none.
+                own_ids = (tx.id, "") if isinstance(error, Conflict) else (tx.id,)
+                is_own = isinstance(error, Error) and error.transaction_id in own_ids
                 if is_own and isinstance(error, Unknown) and key is not None and error.code != "NOT_REPLICATED":
                     unknown = error
                     in_doubt[tx.id] = tx._core, value

@@ -280,3 +280,16 @@ def test_a_connection_that_breaks_in_a_commit_alone_is_unknown(covenant: Covenan
         tx.connection("orders").execute(trigger)
         insert(tx, 1, ("orders",))
     assert covenant.run(None, lambda tx: insert(tx, 2)).value == 2
+
+
+@pytest.mark.parametrize("key", [None, "order-1"])
+def test_run_repeats_a_conflict_that_the_block_raises_itself(key):
+    conflicts = [Conflict("CONFLICT", "a service has answered 409")] * 2
+
+    def work(tx):
+        insert(tx, len(conflicts))
+        if conflicts:
+            raise conflicts.pop()
+
+    by_url().run(key, work)
+    assert items() == [[0], [0]]
