@@ -2,6 +2,7 @@
 
 import ast
 import re
+from graphlib import TopologicalSorter
 from importlib.util import resolve_name
 from pathlib import Path
 
@@ -39,6 +40,14 @@ def test_the_core_imports_no_integration(files: str, allowed: str) -> None:
     found = [name.split(".") for file in PACKAGE.glob(files) for name in imports(file)]
     assert {name[1] for name in found if name[0] == "covenant_sql"} == set(allowed.split())
     assert not {name[0] for name in found} & FRAMEWORKS
+
+
+@pytest.mark.parametrize("package", ["_core", "sqlalchemy"])
+def test_modules_import_each_other_in_no_cycle_even_for_types(package: str) -> None:
+    graph = {
+        file.stem: re.findall(r"^(?:    )?from \.(\w+) ", file.read_text(), re.M) for file in PACKAGE.glob(f"{package}/*.py")
+    }
+    assert set(TopologicalSorter(graph).static_order()) == graph.keys()
 
 
 def test_the_manual_lists_the_supported_versions() -> None:

@@ -1,15 +1,21 @@
 """Runs the same random program with and without Covenant. COVENANT_TEST_SEED repeats a run."""
 
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 
 import pytest
+from django.test import modify_settings, override_settings
+from sqlalchemy import NullPool, create_engine
 from sqlalchemy.orm import Session
+
+from covenant_sql import Covenant, outside
+from covenant_sql.sqlalchemy import manage
 
 from .django_shop import setup  # noqa: F401
 from .orm import MODELS, application
 from .programs import DjangoRun, SessionRun
-from .shop import BOTH
-from .test_django import closed_connections  # noqa: F401
+from .shop import BOTH, COORDINATOR, engine_url
+from .tenants import Aliases, Sessions
+from .test_django import added_alias, closed_connections  # noqa: F401
 from .test_orm_escapes import engines_of
 from .test_orm_random import RUNS, dice  # noqa: F401
 
@@ -72,3 +78,30 @@ def test_sqlalchemy_with_two_databases(dice, kind):
             assert ours.rows == ours.reported, repr(program)
             saved.add(len({database for database, _ in ours.rows}))
     assert 2 in saved
+
+
+@pytest.mark.parametrize(
+    ("database", "hook"),
+    [(name, hook) for name in BOTH for hook in Sessions.HOOKS if name == "orders" or "local" not in hook],
+)
+def test_sqlalchemy_with_tenants(dice, database, hook):
+    options = {"poolclass": NullPool} if hook == "connect" else {}
+    ours, plain = (Sessions(create_engine(engine_url(database), **options), database, hook) for _ in range(2))
+    covenant = manage(Covenant(COORDINATOR, {database: ours.engine}, keys_in=database))
+    for run in range(RUNS // 10):
+        program, block = Sessions.program(dice), covenant.transaction(key=f"run {run}" if run % 2 else None)
+        assert ours.run(program, block) == plain.run(program, nullcontext()), repr(program)
+
+
+@pytest.mark.parametrize("backend", ["plain", "django-tenants", "django-tenants that sets once"])
+def test_django_with_tenants(dice, backend):
+    engines = f"{__package__}.django_shop.tenant_backend", "django_tenants.postgresql_backend"
+    with (
+        modify_settings(INSTALLED_APPS={"append": "django.contrib.contenttypes"}),
+        override_settings(TENANT_LIMIT_SET_CALLS="once" in backend),
+        nullcontext("default") if backend == "plain" else added_alias("ours", "default", ENGINE=engines[0]) as ours,
+        nullcontext("plain") if backend == "plain" else added_alias("theirs", "plain", ENGINE=engines[1]) as plain,
+    ):
+        for _ in range(RUNS // 3):
+            program = Aliases.program(dice)
+            assert Aliases(ours, "stock", outside).run(program) == Aliases(plain, "plain_stock", nullcontext).run(program)

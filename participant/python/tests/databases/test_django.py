@@ -7,7 +7,7 @@ import logging
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from io import StringIO
 from pathlib import Path
 from typing import Any
@@ -469,3 +469,13 @@ def test_failures_are_reported(
     monkeypatch.setitem(connections["default"].settings_dict, setting, value)
     with override_settings(COVENANT={"COORDINATOR": proxy.url}):
         assert first_report(proxy, work) == ("orders", code)
+
+
+@contextmanager
+def added_alias(name, like, **settings):
+    connections.settings[name] = {**connections.settings[like], **settings}
+    try:
+        yield name
+    finally:
+        connections[name].close()
+        del connections[name], connections.settings[name]

@@ -13,11 +13,13 @@ from typing import Any
 
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block
 
-from .._drivers import Driver, PostgresDriver, Status
+from .._drivers import Answer, Driver, PostgresDriver, Status
 from ..errors import Aborted, Error, Misuse, SetupError, Unknown, marked
 from .failures import Failures, code_of
 from .formats import XaId, new_number
+from .notifications import Notifications
 from .scope import Scope
+from .settings import Server, Settings, other_settings
 from .sources import Lease
 from .state import State, log, worker
 from .statements import controls_transaction
@@ -38,6 +40,8 @@ class Branch(ABC):
 
     is_blank = False
     """It holds no lock yet, and its announcement waits until `expect` has seen what its first statement is."""
+    has_snapshot = True
+    """A query of the library would change nothing. Until then the application may choose its isolation level."""
 
     def __init__(self, state: State, name: str, lease: Lease, failures: Failures) -> None:
         self.state, self.name, self.number = state, name, new_number(is_root=not state.is_called)
@@ -52,6 +56,8 @@ class Branch(ABC):
         self.is_reader = False
         """It has changed no row, so it is not prepared, and ends when the outcome is known."""
         self.session: Any = None
+        self.notifications: Notifications | None = None
+        """Only a branch in PostgreSQL has them, and only in test mode."""
         self.mutex = threading.Lock()
         """Lets one thread at a time use a blocking connection for asyncio."""
         self.open_blocks: set[object] = set()
@@ -92,6 +98,10 @@ class Branch(ABC):
     @abstractmethod
     async def prepare(self, always: bool) -> None:
         """Prepares the branch. Unless `always`, a branch that only read becomes a reader instead."""
+
+    async def may_have_written(self) -> bool:
+        """Only PostgreSQL can say that it has not."""
+        return await self.notifications.has_written() if self.notifications else True
 
     @abstractmethod
     async def check_commit(self) -> None:
@@ -202,6 +212,50 @@ class Branch(ABC):
         self.check_statement(query)
         self.expect(query)
         await self.make_ready()
+        if self.notifications:
+            await self.notifications.note()
+
+    async def before_plain(self, query: object, values: object = None) -> None:
+        """As `before`, for a statement that does not come through SQLAlchemy."""
+        if self.lease:
+            await self.lease.before(query, values)
+        await self.before(query)
+
+    async def before_savepoint(self) -> None:
+        """Comes before a child's savepoint is set or ended."""
+        if self.notifications:
+            await self.notifications.note()
+        if self.lease:
+            await self.lease.settle()
+
+    def can_ask(self) -> bool:
+        """Whether the server would answer a query now."""
+        return not isinstance(self.driver, PostgresDriver) or self.driver.status() is Status.IN_TRANSACTION
+
+    async def run_own(self, sql: str) -> Answer:
+        """Runs a statement that does not count as the application's."""
+        return await self.driver.run(sql)
+
+    @contextmanager
+    def _about_settings(self) -> Iterator[None]:
+        try:
+            yield
+        except self.driver.errors as error:
+            is_lost = self.driver.is_closed()
+            raise self.state.fail(
+                self.database_error(str(error)) if is_lost else other_settings(self.name, error)
+            ) from error
+
+    async def read_settings(self, server: Server) -> Settings:
+        """As `Server.read`. A failure fails the transaction."""
+        await self._wait_while(lambda: self.is_reserved)
+        with self._about_settings():
+            return await server.read(self.run_own)
+
+    async def write_settings(self, server: Server, settings: Settings, is_local: bool = True) -> None:
+        """As `Server.write`. A failure fails the transaction."""
+        with self._about_settings():
+            await server.write(self.run_own, settings, is_local)
 
     async def make_ready(self) -> None:
         """Announces the branch before a statement, or waits for the thread or task that does."""
@@ -240,7 +294,7 @@ class Branch(ABC):
     def statement(self, query: object, many: bool = False, handle: Scope | None = None) -> Iterator[None]:
         """Surrounds a statement that a framework runs on the blocking connection with a cursor of its own."""
         with self.used(handle or self.state.root):
-            block(self.before(query))
+            block(self.before_plain(query))
             try:
                 yield
             except BaseException as error:
@@ -356,6 +410,11 @@ class Branch(ABC):
         why = f"the connection to {self.name} came with an open transaction; commit after setting it up, and do not share it"
         return SetupError("IN_TRANSACTION", why)
 
+    def not_allowed(self, said: object, grants: str) -> SetupError:
+        """The error for a role that may not use the agent's tables."""
+        why = f"the application's current role lacks a right in {self.name} ({said})"
+        return SetupError("NOT_ALLOWED", f"{why}; with its name for app, run: {grants}")
+
     def wrong_database(self) -> SetupError:
         """The error for a database that lacks the agent's identity."""
         why = f"the connections for {self.name} lead to another database than its agent's; give both the same database"
@@ -387,6 +446,7 @@ class Branch(ABC):
             self.cut()
         try:
             if self.is_open and not self.is_cut:
+                await lease.settle()
                 await self.roll_back_open()
             if undo and self.may_be_prepared and not self.is_cut:
                 await self.roll_back_prepared()
@@ -400,6 +460,8 @@ class Branch(ABC):
             with self.state.lock:
                 self.lease, self.is_open = None, False
             self.driver.unhook()
+            if self.notifications:
+                self.notifications.stop()
             if not (is_clean := is_clean and not self.is_cut):
                 self.driver.discard()
             await lease.give_back(is_clean)

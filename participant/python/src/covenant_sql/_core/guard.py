@@ -80,12 +80,15 @@ class Guarded:
             )
         with self._used(name):
             query = arguments[0] if arguments else named.get("query", named.get("statement", named.get("sql")))
+            if name in ("__enter__", "__exit__") and self._branch.notifications and not self._branch.is_async:
+                block(self._branch.notifications.note())
+            values = arguments[1] if len(arguments) == 2 else arguments[1:]
             if name in _ENDING_METHODS:
                 raise self._branch.refuse(f"{name}(), which would end the transaction,")
             if name in _STATEMENT_METHODS and self._branch.is_async:
                 self._branch.check_statement(query)
             elif name in _STATEMENT_METHODS:
-                block(self._branch.before(query))
+                block(self._branch.before_plain(query, values))
             elif name in ("__enter__", "__aenter__") and not hasattr(self._target, "execute"):
                 if not self._branch.is_async:
                     block(self._branch.check_late_mark())
@@ -103,7 +106,7 @@ class Guarded:
                     # A stream, a COPY or a pipeline begins at a later await.
                     self._branch.expect(query if name in _STATEMENT_METHODS else None)
                 return self._checked(name, result)
-            return self._branch.awaited(self._finish(name, query, result))
+            return self._branch.awaited(self._finish(name, query, values, result))
 
     @contextmanager
     def _used(self, name: str) -> Iterator[None]:
@@ -115,13 +118,15 @@ class Guarded:
                     self._branch.batch_failed(error)
                 raise
 
-    async def _finish(self, name: str, query: object, pending: Awaitable[Any]) -> Any:
+    async def _finish(self, name: str, query: object, values: object, pending: Awaitable[Any]) -> Any:
         try:
             with self._used(name):
+                if self._branch.notifications:
+                    await self._branch.notifications.note()
                 if name in ("__aenter__", "start"):
                     await self._branch.check_late_mark()
                 if name in _STATEMENT_METHODS:
-                    await self._branch.before(query)
+                    await self._branch.before_plain(query, values)
                 elif name in ("__aenter__", "__anext__"):
                     await self._branch.make_ready()
                 elif self._branch.is_blank and (name == "cursor" or name not in _LOCKLESS_METHODS):
@@ -158,6 +163,8 @@ class Guarded:
             self._branch.saw_savepoint()
         if name in ("__exit__", "__aexit__", "rollback") and not hasattr(self._target, "execute"):
             self._branch.saw_rollback()
+            if self._branch.lease:
+                self._branch.lease.undone(is_by_driver=True)
         is_data = name.startswith(("fetch", "__next", "__anext")) or (
             name in ("__enter__", "__aenter__") and unwrapped(result) is not unwrapped(self._target)
         )

@@ -23,12 +23,14 @@ from .branch import Branch
 from .formats import MAX_DURATION_MS, MAX_RECEIPT_CHARACTERS, read_context, read_receipt, with_early, write_receipt
 from .opening import Opening
 from .outcome import half_done, judge
+from .postgres import PostgresBranch
 from .recording import ACTIVE
 from .scope import Scope
 from .setup import Setup
 from .state import COMMITTED, PREPARED, ROLLED_BACK, UNKNOWN, log
 from .steps import clean_up, run_steps
 from .work import Work
+from .writers import only_writer, refuse_notifications
 
 MAX_FLUSHES = 100
 """How often sessions are flushed while their listeners add more. SQLAlchemy's own commit has the same bound."""
@@ -55,7 +57,6 @@ class Core(Opening):
     ) -> None:
         super().__init__(setup, id, timeout, lock_timeout)
         self.key, self._trace, self._work = key, trace, Work()
-        self.has_key = False
         self.pending: tuple[str, ...] = ()
         self.receipt = self._child = ""
         self.open_calls: dict[str, tuple[Scope, str]] = {}
@@ -146,7 +147,7 @@ class Core(Opening):
             whole, child = await self.become_global(io), secrets.token_hex(8)
         with self.state.lock:
             self.open_calls[child] = self.state.scope_of(handle), str(target)
-            self._has_called = not self.state.is_test
+            self._has_called = True
         return child, whole.write_context(child)
 
     def end_call(self, child: str, header: str | None, is_success: bool) -> None:
@@ -317,10 +318,13 @@ class Core(Opening):
                 raise half_batch
         if work.events and not (work.operations or work.numbers or branches or self._child or self.has_key):
             raise Misuse("NO_BRANCH", "the transaction has events and nothing else; use a database or a participant in it")
+        is_only_sql = not (work.operations or work.events or self._has_called or self._child)
         if self.state.is_test:
-            await self._commit_in_test(io, branches)
-        elif len(branches) > 1 or work.operations or work.events or self._has_called or self._child:
-            await self._commit_together(io, branches)
+            await self._commit_in_test(io, branches, is_only_sql)
+        elif len(branches) > 1 or not is_only_sql:
+            # Only the coordinator knows whether a database has lost an earlier run with the key.
+            writer = await only_writer(self, io, branches) if is_only_sql and not self.has_key else None
+            await self._commit_together(io, branches, writer)
         elif branches:
             await self._commit_alone(io, branches[0])
         self.state.outcome = PREPARED if self.state.is_called else COMMITTED
@@ -328,11 +332,19 @@ class Core(Opening):
         if readers := [branch for branch in branches if branch.is_reader and branch.lease]:
             await clean_up(io, readers, lambda branch: branch.commit_alone())
 
-    async def _commit_together(self, io: Waiter, branches: list[Branch]) -> None:
+    async def _commit_together(self, io: Waiter, branches: list[Branch], writer: Branch | None) -> None:
         work, whole = self._work, self._name_whole(None)
         needs_branch = bool(work.events) and not (work.operations or work.numbers)
         forced = branches[:1] if needs_branch and not any(branch.has_written for branch in branches) else []
-        await self.steps(io, branches, lambda branch: branch.prepare(branch in forced))
+        await self.steps(
+            io, others := [one for one in branches if one is not writer], lambda one: one.prepare(one in forced)
+        )
+        if isinstance(writer, PostgresBranch):
+            if all(branch.is_reader for branch in others):
+                await self.steps(io, [writer], lambda _: writer.check_as_only_writer())
+                await self._commit_alone(io, writer)
+                return
+            await self.steps(io, [writer], lambda branch: branch.prepare(True))
         own = Work()
         own.numbers, own.operations = dict(work.numbers), work.operations
         for branch in branches:
@@ -372,10 +384,11 @@ class Core(Opening):
         if error:
             raise Unknown("CONNECTION_LOST", f"{branch.name} did not confirm the commit ({error})") from error
 
-    async def _commit_in_test(self, io: Waiter, branches: list[Branch]) -> None:
+    async def _commit_in_test(self, io: Waiter, branches: list[Branch], is_only_sql: bool) -> None:
         assert self.recorded
         if self.state.is_global:
             await self.steps(io, branches, lambda branch: branch.check_commit())
+            await refuse_notifications(self, io, branches, is_only_sql, is_called=bool(self._child))
         for count, branch in enumerate(branches):
             try:
                 await self._commit_alone(io, branch)
@@ -466,7 +479,7 @@ class Core(Opening):
             self.recorded._free(self.key, self.state.id)
         undo, whole = not self._is_handed_over, self.state.whole
         releases = self.setup.release(whole, self._work) if undo and whole else []
-        if is_abandoned := self._has_called and not (self._child or self._sent):
+        if is_abandoned := self._has_called and not (self._child or self._sent or self.state.is_test):
             releases += self.setup.abandon(self.state.id)
         branches = [branch for branch in self.branches.values() if branch.lease or (undo and branch.may_be_prepared)]
         for branch in branches:

@@ -33,6 +33,10 @@ _NOTED_ID = (
 )
 """Newer releases of MariaDB set CONNECTION_ID() to 0 at a detached XA PREPARE, so a variable keeps the id."""
 _OWN_ID = "/*M! GREATEST(@covenant_connection, */ CONNECTION_ID() /*M! ) */"
+_GRANTS = (
+    "GRANT SELECT ON covenant_identity TO app; GRANT INSERT ON covenant_proof TO app; "
+    "GRANT SELECT, INSERT ON covenant_key TO app; GRANT SELECT, INSERT, DELETE ON covenant_session TO app"
+)
 _MAX_SETTING_S = 365 * 86_400
 _NAME = r"(?:`([^`]+)`|\"([^\"]+)\"|(\w+))\s*;?\s*"
 _SAVEPOINT = re.compile(rf"\s*SAVEPOINT\s+{_NAME}", re.IGNORECASE)
@@ -76,7 +80,7 @@ class MysqlBranch(Branch):
     _settings: dict[str, tuple[int, int]]
     """The session's own value and ours, for each timeout that was lowered."""
 
-    async def _run(self, sql: str) -> Answer:
+    async def run_own(self, sql: str) -> Answer:
         self._is_own = True
         try:
             return await self.driver.run(sql)
@@ -107,16 +111,16 @@ class MysqlBranch(Branch):
         self.hook_commit_and_rollback()
 
     async def _start(self) -> None:
-        await self._run(f"XA START {self.xa_id.for_mysql()}")
+        await self.run_own(f"XA START {self.xa_id.for_mysql()}")
         self.is_open = self._is_started = True
 
     async def _lower(self, limits_s: Mapping[str, float]) -> dict[str, tuple[int, int]]:
         """Sets each timeout unless the session's own is shorter, and returns both values of those that it set."""
         wanted = {name: max(1, math.ceil(seconds)) for name, seconds in limits_s.items() if seconds <= _MAX_SETTING_S}
-        own = (await self._run(f"SELECT {', '.join(f'@@session.{name}' for name in wanted)}")).rows[0] if wanted else ()
+        own = (await self.run_own(f"SELECT {', '.join(f'@@session.{name}' for name in wanted)}")).rows[0] if wanted else ()
         changed = {name: (int(old), wanted[name]) for name, old in zip(wanted, own, strict=True) if int(old) > wanted[name]}
         if changed:
-            await self._run(f"SET SESSION {', '.join(f'{name} = {wanted[name]}' for name in changed)}")
+            await self.run_own(f"SET SESSION {', '.join(f'{name} = {wanted[name]}' for name in changed)}")
         return changed
 
     async def _raise_again(self, changed: Mapping[str, tuple[int, int]]) -> None:
@@ -126,7 +130,7 @@ class MysqlBranch(Branch):
             for name, (own, ours) in changed.items()
         ]
         if values:
-            await self._run(f"SET SESSION {', '.join(values)}")
+            await self.run_own(f"SET SESSION {', '.join(values)}")
 
     def _lacks_session_row(self) -> bool:
         return self.state.is_coordinated and not (self._has_session_row or self._is_read_only)
@@ -147,7 +151,7 @@ class MysqlBranch(Branch):
     async def _insert_session_row(self) -> None:
         """By this row, the agent finds the transaction of a session that waits for a lock or holds one."""
         try:
-            await self._run(f"INSERT INTO covenant_session VALUES ({_NOTED_ID}, '{self.xa_id}')")
+            await self.run_own(f"INSERT INTO covenant_session VALUES ({_NOTED_ID}, '{self.xa_id}')")
         except self.driver.errors as error:
             if self.driver.number(error) not in (_READ_ONLY, _DUPLICATE):
                 raise
@@ -165,7 +169,7 @@ class MysqlBranch(Branch):
             # A transaction in one database needs neither the table nor the right to write.
             with suppress(*self.driver.errors):
                 rows = ", ".join(f"(CONNECTION_ID(), '{id}')" for id in self._fence_ids())
-                await self._run(f"INSERT INTO covenant_session VALUES {rows}")
+                await self.run_own(f"INSERT INTO covenant_session VALUES {rows}")
                 self._has_fences = True
 
     def _fence_ids(self) -> list[str]:
@@ -176,7 +180,7 @@ class MysqlBranch(Branch):
         # For a list of ids, MySQL scans the connection's rows and locks the gaps between them.
         for id in self._fence_ids() * bool(self._has_fences) + [str(self.xa_id)] * self._has_session_row:
             own_row = f"connection_id = {_OWN_ID} AND xa_id = '{id}'"
-            await self._run(f"DELETE s FROM covenant_session AS s FORCE INDEX (PRIMARY) WHERE {own_row}")
+            await self.run_own(f"DELETE s FROM covenant_session AS s FORCE INDEX (PRIMARY) WHERE {own_row}")
         self._has_session_row = self._has_fences = False
 
     async def before_query(self, sql: str) -> str | None:
@@ -204,7 +208,7 @@ class MysqlBranch(Branch):
             # Without SESSION, each holds only for the next transaction.
             self._characteristics += (set_transaction,)
             for statement in self._characteristics:
-                await self._run(statement)
+                await self.run_own(statement)
             await self._start()
             await self.catch_up()
             await self.begin_children(range(1, self.state.innermost.depth + 1))
@@ -220,7 +224,7 @@ class MysqlBranch(Branch):
         if not _SHARED_LOCK.search(without_mysql_literals(sql)):
             return
         if self._is_serializable is None:
-            shown = await self._run(
+            shown = await self.run_own(
                 "SHOW SESSION VARIABLES WHERE Variable_name IN ('tx_isolation', 'transaction_isolation')"
             )
             self._is_serializable = as_text(shown.rows[0][1]) == "SERIALIZABLE"
@@ -314,7 +318,7 @@ class MysqlBranch(Branch):
     async def _claim(self, key: str) -> str | None:
         try:
             insert = f"INSERT INTO covenant_key (`key`, transaction_id) SELECT {key}, '{self.state.id}' {self._matching()}"
-            if (await self._run(insert)).changed != 1:
+            if (await self.run_own(insert)).changed != 1:
                 raise self.wrong_database()
             return None
         except self.driver.errors as error:
@@ -322,7 +326,9 @@ class MysqlBranch(Branch):
                 raise
         # The failed INSERT holds a shared lock on the row, so it is still there.
         return as_text(
-            (await self._run(f"SELECT transaction_id FROM covenant_key WHERE `key` = {key} LOCK IN SHARE MODE")).rows[0][0]
+            (await self.run_own(f"SELECT transaction_id FROM covenant_key WHERE `key` = {key} LOCK IN SHARE MODE")).rows[0][
+                0
+            ]
         )
 
     async def begin_children(self, depths: Sequence[int]) -> None:
@@ -330,7 +336,7 @@ class MysqlBranch(Branch):
         with self._own():
             for depth in depths:
                 await self._fence()
-                await self._run(sql := f"SAVEPOINT covenant_{depth}")
+                await self.run_own(sql := f"SAVEPOINT covenant_{depth}")
                 self._track_savepoints(sql)
 
     async def end_child(self, depth: int, keep: bool) -> None:
@@ -340,7 +346,7 @@ class MysqlBranch(Branch):
             if not keep:
                 await self._roll_back_to(sql := f"ROLLBACK TO SAVEPOINT covenant_{depth}")
                 self._track_savepoints(sql)
-            await self._run(f"RELEASE SAVEPOINT covenant_{depth}")
+            await self.run_own(f"RELEASE SAVEPOINT covenant_{depth}")
         except self.driver.errors as error:
             # A conflict may have rolled back the whole branch, and its savepoints with it.
             raise ((before and self.explain(before)) or self._explain_own(error)) from error
@@ -350,13 +356,13 @@ class MysqlBranch(Branch):
 
     async def _undo(self, rollback: str) -> Misuse | None:
         """Runs a rollback. It returns an error if a global transaction has changed a table that it could not undo."""
-        if not ((await self._run(rollback)).warnings and self.state.is_global):
+        if not ((await self.run_own(rollback)).warnings and self.state.is_global):
             return None
-        if all(int(warning[1]) != _NOT_ROLLED_BACK for warning in (await self._run("SHOW WARNINGS")).rows):
+        if all(int(warning[1]) != _NOT_ROLLED_BACK for warning in (await self.run_own("SHOW WARNINGS")).rows):
             return None
         table: str | None = ""
         with suppress(*self.driver.errors):
-            table = await self._statements.suspect(self._run)
+            table = await self._statements.suspect(self.run_own)
         if table is None:
             return None
         why = (
@@ -388,13 +394,13 @@ class MysqlBranch(Branch):
                 # After a rollback to an unknown savepoint the row may be there, and deleting an absent one locks a gap.
                 await self._insert_session_row()
             await self._delete_session_rows()
-            await self._run("SAVEPOINT covenant")
+            await self.run_own("SAVEPOINT covenant")
             await self._roll_back_to("ROLLBACK TO covenant")
         if failed := self.failed_statement():
             raise failed
 
     async def _end(self) -> None:
-        await self._run(f"XA END {self.xa_id.for_mysql()}")
+        await self.run_own(f"XA END {self.xa_id.for_mysql()}")
         self._is_started = False
 
     async def prepare(self, always: bool) -> None:
@@ -403,15 +409,15 @@ class MysqlBranch(Branch):
             self.is_reader = True
             return
         with self._ending():
-            await self._statements.drop_temporary_tables(self._run, self.name)
+            await self._statements.drop_temporary_tables(self.run_own, self.name)
             proof = f"INSERT INTO covenant_proof SELECT {self.xa_id.deadline}, '{self.xa_id}' {self._matching()}"
-            if (await self._run(proof)).changed != 1:
+            if (await self.run_own(proof)).changed != 1:
                 raise self.wrong_database()
             await self._end()
         detaching = "SET STATEMENT pseudo_slave_mode = 1 FOR " if self.driver.is_mariadb() else ""
         self.may_be_prepared = True
         with self._own():
-            await self._run(f"{detaching}XA PREPARE {self.xa_id.for_mysql()}")
+            await self.run_own(f"{detaching}XA PREPARE {self.xa_id.for_mysql()}")
             if await self._is_attached():
                 why = f"{self.name} keeps a prepared transaction attached to its session, so a commit could be lost"
                 way_out = "use MariaDB 10.11 or later, or MySQL 8.0.29 or later with xa_detach_on_prepare = ON"
@@ -423,7 +429,7 @@ class MysqlBranch(Branch):
             return is_in_transaction
         try:
             # The server refuses this while the session has an XA transaction.
-            await self._run("ROLLBACK AND NO CHAIN NO RELEASE")
+            await self.run_own("ROLLBACK AND NO CHAIN NO RELEASE")
         except self.driver.errors as error:
             if self.driver.number(error) == _WRONG_XA_STATE:
                 return True
@@ -437,7 +443,7 @@ class MysqlBranch(Branch):
             await self._delete_session_rows()
             await self._end()
         try:
-            await self._run(f"XA COMMIT {self.xa_id.for_mysql()} ONE PHASE")
+            await self.run_own(f"XA COMMIT {self.xa_id.for_mysql()} ONE PHASE")
         except self.driver.errors as error:
             if self.driver.number(error) in CONFLICTS:
                 raise self._explain_own(error) from error
@@ -459,7 +465,7 @@ class MysqlBranch(Branch):
         before = self.raw.get_autocommit()
         await settled(self.raw.autocommit(True))
         try:
-            await self._run(f"XA ROLLBACK {self.xa_id.for_mysql()}")
+            await self.run_own(f"XA ROLLBACK {self.xa_id.for_mysql()}")
         except self.driver.errors as error:
             if self.driver.number(error) != _NO_SUCH_XID:
                 raise
@@ -489,8 +495,7 @@ class MysqlBranch(Branch):
         if (number := self.driver.number(error)) in (_NO_TABLE, _NO_SCHEMA):
             return self.wrong_database()
         if number in _DENIED:
-            way_out = "`covenant database check` prints the GRANT statements"
-            return SetupError("NOT_ALLOWED", f"the application's user lacks a right in {self.name} ({error}); {way_out}")
+            return self.not_allowed(error, _GRANTS)
         if number == _WRONG_XA_STATE:
             # The library sends nothing that commits by itself, so the server has rolled the branch back.
             return self.swallowed(self._error) if self._error else self.database_error(str(error))

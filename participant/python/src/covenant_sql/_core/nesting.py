@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from covenant_client.waiting import Waiter
 
 from ..errors import Aborted, Error, Misuse
-from .branch import GRACE_S, POLL_S
+from .branch import GRACE_S, POLL_S, Branch
 from .lifecycle import Core
 from .scope import Scope
 
@@ -47,7 +47,17 @@ class Nesting:
         with self._at_savepoint():
             for member in list(core.members):
                 await member.begin_child(io, scope)
-            await core.steps(io, list(core.branches.values()), lambda branch: branch.begin_children([scope.depth]))
+            await core.steps(io, list(core.branches.values()), self._begin_on)
+
+    async def _begin_on(self, branch: Branch) -> None:
+        await branch.before_savepoint()
+        await branch.begin_children([self.scope.depth])
+
+    async def _end_on(self, branch: Branch, keep: bool) -> None:
+        await branch.before_savepoint()
+        await branch.end_child(self.scope.depth, keep)
+        if branch.lease and not keep:
+            branch.lease.undone()
 
     def _parent(self) -> Scope:
         parent = self._state.scope_of(self._handle)
@@ -166,6 +176,6 @@ class Nesting:
         with self._at_savepoint():
             for member in list(core.members):
                 await member.end_child(io, scope, keep)
-            await core.steps(io, list(core.branches.values()), lambda branch: branch.end_child(scope.depth, keep))
+            await core.steps(io, list(core.branches.values()), lambda branch: self._end_on(branch, keep))
             with self._state.lock:
                 self._state.innermost = scope.parent

@@ -19,6 +19,7 @@ from .failures import code_of_connecting
 from .formats import MAX_DURATION_MS, NO_LOG, Global
 from .locked import LockedBranch
 from .mysql import MysqlBranch
+from .notifications import Notifications
 from .plain import PlainBranch
 from .postgres import PostgresBranch
 from .recording import Recorded
@@ -53,6 +54,7 @@ class Opening:
         self.members: list[Member] = []
         self.recorded: Recorded | None = None
         """It stands in for the coordinator in test mode."""
+        self.has_key = False
         self.was_too_early = False
         """It failed only because the coordinator had not answered when a branch began. It has since."""
         self._timeout, self._lock_timeout = timeout, lock_timeout or LOCK_TIMEOUT_S
@@ -200,6 +202,10 @@ class Opening:
             finally:
                 del self._opening[key]
 
+    def is_opening(self, key: str) -> bool:
+        """Whether another thread or task is opening that branch."""
+        return key in self._opening
+
     def adopt(self, name: str, lease: Lease, began_at: float, has_written: bool) -> PostgresBranch:
         """Makes the first branch of a transaction that is open in PostgreSQL."""
         self._first_use = began_at
@@ -253,6 +259,9 @@ class Opening:
 
         async def open_it(one: Branch) -> None:
             await one.open()
+            if state.is_test and isinstance(one.driver, PostgresDriver):
+                one.notifications = Notifications(one.driver, one.number)
+                await one.notifications.trace(lease.is_enclosed)
             await one.catch_up()
             if depth:
                 await one.begin_children(range(1, depth + 1))

@@ -13,6 +13,8 @@ from .._drivers import Commit, PostgresDriver, Status, as_text, filled
 from ..errors import Aborted, Conflict, Error, Misuse, SetupError, Unknown
 from .branch import Branch, key_in_use
 from .formats import label_of
+from .notifications import ADVICE
+from .settings import Server, Settings
 from .statements import ending_in, first_word
 
 _CONFLICTS = ("40001", "40P01", "55P03")
@@ -38,10 +40,15 @@ _PROVE_IF_WRITTEN = (
     "FROM pg_locks l LEFT JOIN pg_foreign_table f ON f.ftrelid = l.relation "
     "WHERE l.pid = pg_backend_pid() AND pg_current_xact_id_if_assigned() IS NULL"
 )
+_HAS_WRITTEN = "SELECT 1 WHERE pg_current_xact_id_if_assigned() IS NOT NULL"
 _CLAIM = (
     "SELECT earlier, set_config('lock_timeout', current_setting('covenant.lock_timeout'), true) "
     "FROM covenant_agent.claim(convert_from(decode(%s, 'hex'), 'UTF8'), %s, "
     "coalesce(nullif(%s, ''), (SELECT identity FROM covenant_agent.identity))) earlier"
+)
+_GRANTS = (
+    "GRANT USAGE ON SCHEMA covenant_agent TO app; GRANT SELECT ON covenant_agent.identity TO app; "
+    "GRANT SELECT, INSERT ON covenant_agent.proof, covenant_agent.key TO app"
 )
 _BEFORE_CLAIM = (
     "SELECT CASE WHEN set_config('covenant.lock_timeout', current_setting('lock_timeout'), true)::interval "
@@ -81,8 +88,7 @@ class PostgresBranch(Branch):
     _has_mark = _has_savepoint = _is_exposed = False
     _is_mark_late = False
     """Such a rollback may undo the mark. Any other is never set again, because that would hide the transaction's end."""
-    _may_select = False
-    """It has taken its snapshot, or is about to. Until then the application may choose its isolation level."""
+    has_snapshot = False
     is_blank = True
     answer: Commit | BaseException | None = None
     """What has come of a COMMIT that was sent before the transaction became a branch."""
@@ -114,16 +120,16 @@ class PostgresBranch(Branch):
 
     def adopt(self, has_written: bool) -> None:
         """In place of `open`, for a transaction that has run only queries. It sends nothing."""
-        self.is_open = self.is_touched = self._may_select = True
+        self.is_open = self.is_touched = self.has_snapshot = True
         self.is_blank, self.has_written = False, has_written
         self.driver.adopt()
         self.hook_commit_and_rollback()
 
     def expect(self, query: object) -> None:
-        if not self._may_select:
+        if not self.has_snapshot:
             text = "" if query is None else self.driver.text_of(query)
             word = first_word(text)
-            self._may_select = word in QUERIES
+            self.has_snapshot = word in QUERIES
             self.is_blank &= word in _AT_SAVEPOINTS and ";" not in text
 
     def expose(self) -> None:
@@ -175,7 +181,7 @@ class PostgresBranch(Branch):
         limits_s["lock_timeout"] = state.lock_timeout
         timeouts = {name: ms for name, seconds in limits_s.items() if (ms := _setting(seconds))}
         with self._own():
-            if not self._may_select:
+            if not self.has_snapshot:
                 await self._set_locally(texts, timeouts)
             elif texts or timeouts:
                 values = [*texts.values(), *(f"{ms}ms" for ms in timeouts.values() for _ in range(2))]
@@ -195,6 +201,22 @@ class PostgresBranch(Branch):
     async def _before_own_query(self) -> None:
         self.expect("SELECT")
         await self.catch_up()
+
+    async def read_settings(self, server: Server) -> Settings:
+        found = await super().read_settings(server)
+        if self.is_blank and not self.is_touched:
+            # The application may still choose its isolation level, which the snapshot would rule out.
+            with self._own():
+                await self.driver.run("ROLLBACK AND CHAIN")
+                if self.notifications:
+                    await self.notifications.trace()
+        else:
+            self.expect("SELECT")
+        return found
+
+    async def write_settings(self, server: Server, settings: Settings, is_local: bool = True) -> None:
+        self.expect("SELECT")
+        await super().write_settings(server, settings, is_local)
 
     async def claim(self, key: str, lock_timeout: float) -> str | None:
         self.has_written = True
@@ -235,6 +257,22 @@ class PostgresBranch(Branch):
         if self.driver.is_busy():
             self.is_cut = True
             raise Misuse("STILL_RUNNING", f"a statement in {self.name} is still running; finish it inside the block")
+
+    async def may_have_written(self) -> bool:
+        if not self.has_written:
+            self._check_idle()
+            self.check_connection()
+            with self._own():
+                self.has_written = bool((await self.driver.run(_HAS_WRITTEN)).rows)
+        return self.has_written
+
+    async def check_as_only_writer(self) -> None:
+        """Makes the checks of the proof, and makes its commit as durable as a prepared branch's."""
+        self._check_idle()
+        self.check_connection()
+        await self._before_own_query()
+        with self._own():
+            await self.driver.call("SELECT covenant_agent.prove('open', %s, 'never')", [self.identity])
 
     async def prepare(self, always: bool) -> None:
         self._check_idle()
@@ -378,13 +416,12 @@ class PostgresBranch(Branch):
         if state == "CV001" or (state in ("3F000", "42P01") and "covenant_agent" in said):
             return self.wrong_database()
         if state == "42501":
-            way_out = "`covenant database check` prints the GRANT statements"
-            return SetupError("NOT_ALLOWED", f"the application's role lacks a right in {self.name} ({said}); {way_out}")
+            return self.not_allowed(said, _GRANTS)
         if state == "55000" and routine == "MarkAsPreparing":
             return SetupError("PREPARE_DISABLED", f"max_prepared_transactions is 0 in {self.name}; raise it, and restart")
         if state == "53200" and routine == "MarkAsPreparing":
             way_out = "raise it to at least max_connections, or look for old ones with `covenant in-doubt`"
             return Aborted("TOO_MANY_PREPARED", f"max_prepared_transactions is used up in {self.name}; {way_out}")
         if state == "0A000" and "NOTIFY" in said:
-            said += "; use tx.emit(), or notify after the commit"
+            said += f"; {ADVICE}"
         return self.explain(error) or self.database_error(said or str(error))

@@ -44,6 +44,15 @@ class Lease:
     def opened(self, branch: Any) -> None:
         """The connection is in the transaction now, and has run no statement of the application."""
 
+    async def before(self, query: object, values: object) -> None:
+        """Comes before a statement that does not pass the framework which has lent the connection."""
+
+    async def settle(self) -> None:
+        """Comes before the library sets or ends a child's savepoint, or rolls back."""
+
+    def undone(self, is_by_driver: bool = False) -> None:
+        """Follows a child's abort, or what may have been the driver's own rollback to a savepoint."""
+
     async def give_back(self, is_clean: bool) -> None:
         """Returns the connection. One that is not clean has been closed, so that its pool replaces it."""
         if is_clean or is_a(self.raw, "aiosqlite.Connection"):

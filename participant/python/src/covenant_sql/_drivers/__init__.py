@@ -179,6 +179,10 @@ class PostgresDriver(Driver):
         """Commits, unless the statement `check` fails. That may be empty."""
 
     @abstractmethod
+    def hear_notices(self, hear: Callable[[str], None]) -> Callable[[], object]:
+        """Passes on the text of each notice, until the result is called."""
+
+    @abstractmethod
     def parameter(self, name: str) -> str:
         """A setting that the server reports by itself, such as application_name."""
 

@@ -89,6 +89,13 @@ class Asyncpg(PostgresDriver):
             return Commit.ROLLED_BACK
         return Commit.NOT_REPLICATED if STANDBY_WAIT in functions else Commit.DONE
 
+    def hear_notices(self, hear: Callable[[str], None]) -> Callable[[], object]:
+        def note(_: object, notice: Any) -> None:
+            hear(notice.message)
+
+        self.raw.add_log_listener(note)
+        return lambda: self.raw.remove_log_listener(note)
+
     async def run_outside(self, sql: str) -> None:
         await self.run(sql)
 

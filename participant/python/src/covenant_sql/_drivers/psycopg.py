@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import psycopg
@@ -66,6 +66,13 @@ class Psycopg(PostgresDriver):
         finally:
             self.raw.remove_notice_handler(note)
         return Commit.NOT_REPLICATED if STANDBY_WAIT in functions else Commit.DONE
+
+    def hear_notices(self, hear: Callable[[str], None]) -> Callable[[], object]:
+        def note(notice: psycopg.errors.Diagnostic) -> None:
+            hear(notice.message_primary or "")
+
+        self.raw.add_notice_handler(note)
+        return lambda: self.raw.remove_notice_handler(note)
 
     async def run_outside(self, sql: str) -> None:
         await self._set_autocommit(True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -64,6 +65,18 @@ class Psycopg2(PostgresDriver):
         finally:
             earlier += self.raw.notices
             self.raw.notices = earlier
+
+    def hear_notices(self, hear: Callable[[str], None]) -> Callable[[], object]:
+        own = self.raw.notices
+
+        class Notices(list[str]):
+            def append(self, notice: str) -> None:
+                hear(notice)
+                super().append(notice)
+                own.append(notice)
+
+        self.raw.notices = Notices(own if isinstance(own, list) else ())
+        return lambda: setattr(self.raw, "notices", own)
 
     def _leave(self) -> None:
         if self._has_begun:

@@ -21,11 +21,13 @@ from covenant_client.waiting import block
 
 from .._core.branch import Branch
 from .._core.mysql import AGENT_TABLES
+from .._core.settings import Effect, Server
 from .._drivers import MysqlDriver
 from .._versions import check
 from ..errors import Aborted, marked
 from ..errors import Error as CovenantError
 from . import _cursors, _raw
+from ._outside import StandIn
 from ._settings import check_drivers, forget_test, name_of, note_alias, report_no_connection, transaction_for_block
 from ._span import Span, django_errors, slot_here
 
@@ -35,6 +37,13 @@ else:
     _Base = object
 
 _SHARED = ("in_atomic_block", "atomic_blocks", "savepoint_ids", "commit_on_exit", "needs_rollback", "rollback_exc")
+_RESET_AT_END = (
+    "in_atomic_block",
+    "needs_rollback",
+    "errors_occurred",
+    "run_on_commit",
+    "run_commit_hooks_on_set_autocommit_on",
+)
 _NO_SAVEPOINT = "covenant"
 """Stands in for the savepoint of a block that has none, so that Django reports how the block ends."""
 
@@ -68,6 +77,11 @@ def _counted(base: Any) -> type:
     return type(base.__name__, (base,), {"__enter__": enter, "__exit__": leave})
 
 
+@cache
+def _server_of(alias: str, vendor: str) -> Server:
+    return Server(vendor == "mysql")
+
+
 class CovenantMixin(_Base):
     """Put it before the `DatabaseWrapper` of any backend that is built on Django's for PostgreSQL or MySQL."""
 
@@ -76,12 +90,19 @@ class CovenantMixin(_Base):
     """Django is looking after the connection itself, which is no part of a transaction."""
     _is_registered = False
     _chosen_name = ""
+    _is_told = is_making_cursor = False
+    stand_in: StandIn | None = None
+    """It is set inside `outside()`."""
 
     def __init__(self, settings_dict: dict[str, Any], *arguments: Any, **named: Any) -> None:
         check("django")
         check_drivers(self)
         super().__init__(settings_dict, *arguments, **named)
         note_alias(self.alias, settings_dict)
+        before = set(vars(self))
+        self.covenant_server = _server_of(self.alias, self.vendor)
+        self.effects: set[Effect] = set()
+        """What the application's own statements may have done to the settings of its connection."""
         self.slot, self.atomic_blocks, self._thread = slot_here(), _Blocks(self), threading.get_ident()
         self.may_have_table_locks = False
         """Its connection has run a statement such as MySQL's LOCK TABLES, whose locks outlast a commit."""
@@ -90,7 +111,7 @@ class CovenantMixin(_Base):
         self.slot.wrappers.add(self)
         self._watch_commands()
         _cursors.install()
-        self.is_aside = False
+        self.is_aside, self.covenant_attributes = False, (vars(self).keys() - before) | vars(CovenantMixin).keys()
         if self.slot.span and self.alias in connections.settings:
             self.slot.span.levels.add(self.alias)
 
@@ -140,6 +161,33 @@ class CovenantMixin(_Base):
             yield
         finally:
             self.is_aside = before
+
+    def tell_backend(self, method: str, *arguments: str) -> None:
+        """Calls `commit`, `rollback` or `savepoint_rollback` for what the transaction has done itself. Nothing is sent.
+
+        A backend overrides them to forget what it has set on the connection, as that of django-tenants does.
+        """
+        kept = {name: vars(self)[name] for name in _RESET_AT_END}
+        # Django's own checks are about the application's calls.
+        vars(self).update(in_atomic_block=False)
+        self.inc_thread_sharing()
+        try:
+            with self.aside(), self._sending_nothing():
+                getattr(self, method)(*arguments)
+        finally:
+            self.dec_thread_sharing()
+            vars(self).update(kept)
+
+    @contextmanager
+    def _sending_nothing(self) -> Iterator[None]:
+        before, self._is_told = self._is_told, True
+        try:
+            yield
+        finally:
+            self._is_told = before
+
+    def _savepoint_allowed(self) -> bool:
+        return not self._is_told and super()._savepoint_allowed()  # type: ignore[misc]
 
     def _join(self) -> None:
         # Django refuses the next statement anyway if the block must be rolled back.
@@ -193,7 +241,14 @@ class CovenantMixin(_Base):
         try:
             with self.aside():
                 super().connect()
+            self.effects.clear()
             self.watch_driver()
+            if self.stand_in:
+                self.stand_in.connected()
+        except BaseException:
+            if self.stand_in:
+                self.drop_connection()
+            raise
         finally:
             vars(self).update({"atomic_blocks": _Blocks(self), **kept})
 
@@ -207,7 +262,11 @@ class CovenantMixin(_Base):
         # A named cursor may be declared before the alias joins.
         if not name:
             self._join()
-        return super()._cursor(name)  # type: ignore[misc]
+        before, self.is_making_cursor = self.is_making_cursor, True
+        try:
+            return super()._cursor(name)  # type: ignore[misc]
+        finally:
+            self.is_making_cursor = before
 
     def close_if_unusable_or_obsolete(self) -> None:
         """As in Django. A request may begin inside its caller's transaction, which this alias has not joined yet."""
@@ -241,6 +300,7 @@ class CovenantMixin(_Base):
         with suppress(Error):
             self._close()  # type: ignore[attr-defined]
         self.connection = None
+        self.tell_backend("rollback")
 
     # The begin and the end
 
@@ -327,10 +387,12 @@ class CovenantMixin(_Base):
                 span.begin_next(transaction_for_block())
 
     def _commit(self) -> None:
-        self._end(span, "COMMIT") if (span := self.span()) else super()._commit()  # type: ignore[misc]
+        if not self._is_told:
+            self._end(span, "COMMIT") if (span := self.span()) else super()._commit()  # type: ignore[misc]
 
     def _rollback(self) -> None:
-        self._end(span, "ROLLBACK") if (span := self.span()) else super()._rollback()  # type: ignore[misc]
+        if not self._is_told:
+            self._end(span, "ROLLBACK") if (span := self.span()) else super()._rollback()  # type: ignore[misc]
 
     def on_commit(self, func: Callable[[], object], robust: bool = False) -> None:
         """As in Django. The callbacks of all aliases run after the global commit, in the order in which they came."""
@@ -390,7 +452,7 @@ class CovenantMixin(_Base):
             self.validate_thread_sharing()
             if keep or not span.marks.is_hidden():
                 self.validate_no_broken_transaction()
-            (span.release if keep else span.roll_back_to)(sid)
+            (span.release if keep else span.roll_back_to)(sid, self)
             return False
         if span:
             try:
@@ -401,12 +463,12 @@ class CovenantMixin(_Base):
 
     def savepoint_commit(self, sid: str) -> None:
         """As in Django, on all aliases."""
-        if self._end_savepoint(sid, keep=True):
+        with nullcontext() if self._end_savepoint(sid, keep=True) else self._sending_nothing():
             super().savepoint_commit(sid)
 
     def savepoint_rollback(self, sid: str) -> None:
         """As in Django, on all aliases."""
-        if self._end_savepoint(sid, keep=False):
+        with nullcontext() if self._end_savepoint(sid, keep=False) else self._sending_nothing():
             super().savepoint_rollback(sid)
 
 

@@ -10,7 +10,7 @@ import functools
 import re
 import sys
 from collections.abc import Callable
-from contextlib import closing, nullcontext, suppress
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -23,6 +23,7 @@ from covenant_client.waiting import BLOCKING, block
 from .._core.current import AFTER_ENTER, AROUND_OUTSIDE, Entry, enclosing
 from .._core.locked import may_lock_tables
 from .._core.mysql import MysqlBranch
+from .._core.settings import Effect
 from .._core.setup import Setup
 from .._core.state import log
 from .._core.statements import implicit_commit_in
@@ -31,8 +32,9 @@ from ..errors import Aborted, Misuse, SetupError, marked, reason_of
 from . import _caches
 from ._iterators import is_named, set_hold
 from ._leases import AliasSource, refuse_if_bound
+from ._outside import other_connections
 from ._settings import follow_test_runner, transaction_for_block
-from ._span import Span, django_errors, other_connections, slot_here
+from ._span import Span, django_errors, slot_here
 
 ASK_TIMEOUT_S = 1.0
 """How long the coordinator is asked which database an alias with Django's own backend leads to."""
@@ -108,11 +110,13 @@ def _statement(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **name
     wrapper = cursor.db
     if wrapper.vendor == "mysql" and may_lock_tables(sql):
         wrapper.may_have_table_locks = True
-    if not (span := _span_for(wrapper, sql)):
-        return send(cursor, *arguments, **named)
+    span, effect = _span_for(wrapper, sql), _effect_of(wrapper, sql, arguments[1] if len(arguments) > 1 else None)
+    if not span:
+        with _as_original(wrapper, sql, effect):
+            return send(cursor, *arguments, **named)
     wrapper.validate_no_broken_transaction()
     try:
-        return _in_span(span, cursor, sql, lambda on: send(on, *arguments, **named))
+        return _in_span(span, cursor, sql, effect, lambda on: send(on, *arguments, **named))
     except DjangoError as error:
         span.marks.has_spared |= not span.has_block(wrapper.alias)
         if span.core.state.follows_part:
@@ -120,32 +124,54 @@ def _statement(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **name
         raise
 
 
-def _in_span(span: Span, cursor: Any, sql: object, send: Callable[[Any], Any]) -> Any:
+def _effect_of(wrapper: Any, sql: object, values: object) -> Effect:
+    if not hasattr(wrapper, "takes_part") or wrapper.is_aside:
+        return Effect.NONE
+    # psycopg's composed statements are the usual way to put a name into SET.
+    text = sql.as_string(wrapper.connection) if hasattr(sql, "as_string") else sql
+    effect: Effect = wrapper.covenant_server.learn(text, values) if isinstance(text, str) else Effect.HIDDEN
+    # A backend repeats its own settings, on another connection and after a rollback.
+    if effect and not wrapper.is_making_cursor:
+        wrapper.effects.add(Effect.LASTING if wrapper.vendor == "mysql" else effect)
+    return effect
+
+
+def _as_original(wrapper: Any, sql: object, effect: Effect) -> AbstractContextManager[None]:
+    return stand_in.statement(sql, effect) if (stand_in := getattr(wrapper, "stand_in", None)) else nullcontext()
+
+
+def _in_span(span: Span, cursor: Any, sql: object, effect: Effect, send: Callable[[Any], Any]) -> Any:
     wrapper = cursor.db
     # MySQL commits before DDL, and `flush` and migrations count on that.
     keyword = implicit_commit_in(sql) if wrapper.vendor == "mysql" else ""
     if is_aside := span.is_only(wrapper) and bool(keyword or (isinstance(sql, str) and _COMMIT.fullmatch(sql))):
         if keyword and isinstance(wrapper.branch, MysqlBranch):
             with wrapper.branch.trying():
-                return _in_branch(span, cursor, sql, send)
+                return _in_branch(span, cursor, sql, effect, send)
         span.commit_part(transaction_for_block(), is_change=keyword not in ("", "LOCK", "UNLOCK"))
     elif is_named(cursor):
         is_idle = not (span.has_block(wrapper.alias) or wrapper.branch or span.is_enclosed)
         is_aside = is_idle and not (_is_write(sql) or _LOCKS.search(str(sql)))
         set_hold(cursor, is_aside)
     if not is_aside:
-        return _in_branch(span, cursor, sql, send)
-    with wrapper.aside():
+        return _in_branch(span, cursor, sql, effect, send)
+    with _as_original(wrapper, sql, effect), wrapper.aside():
         return send(cursor)
 
 
-def _in_branch(span: Span, cursor: Any, sql: object, send: Callable[[Any], Any]) -> Any:
+def _in_branch(span: Span, cursor: Any, sql: object, effect: Effect, send: Callable[[Any], Any]) -> Any:
     wrapper = cursor.db
     is_write, is_alone = _is_write(sql), not span.has_block(wrapper.alias)
     if is_write:
         span.check_write(wrapper)
     with django_errors():
-        result = send(CursorWrapper(_Joined(cursor.cursor, span.join(wrapper), is_alone), wrapper))
+        joined = CursorWrapper(_Joined(cursor.cursor, span.join(wrapper), is_alone), wrapper)
+        is_watched = not wrapper.is_making_cursor and span.must_watch(wrapper, effect)
+        with (
+            _as_original(wrapper, sql, effect),
+            span.choices.watching(wrapper, str(sql), effect) if is_watched else nullcontext(),
+        ):
+            result = send(joined)
     if is_write or _CALL.match(str(sql)):
         span.note_change(wrapper.alias)
     if is_alone and is_named(cursor):
@@ -189,6 +215,8 @@ def _before_copy(wrapper: Any, arguments: tuple[object, ...]) -> None:
             (branch := span.join(wrapper)).check()
             branch.expect(None)
             block(branch.make_ready())
+    if stand_in := getattr(wrapper, "stand_in", None):
+        stand_in.before_copy()
 
 
 def _check_other_alias(entry: Entry, wrapper: Any) -> None:

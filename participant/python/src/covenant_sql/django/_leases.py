@@ -12,6 +12,7 @@ from covenant_client.waiting import Waiter, block
 from .._core.branch import Branch
 from .._core.current import Entry, enclosing
 from .._core.locked import holds_table_locks
+from .._core.settings import Effect
 from .._core.sources import Lease, Source
 from .._core.state import State
 from ..errors import Misuse
@@ -65,6 +66,7 @@ class AliasLease(Lease):
 
     async def give_back(self, is_clean: bool) -> None:
         self.wrapper.branch = self._before
+        self.wrapper.effects.discard(Effect.LOCAL)
         if is_clean:
             self.wrapper.watch_driver()
         else:

@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 from weakref import WeakSet
 
 from asgiref.local import Local
-from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, OperationalError, connections, transaction
 from django.db.backends.utils import debug_transaction
 
@@ -25,11 +24,13 @@ from .._core.current import Entry, enclosing
 from .._core.failures import code_of_connecting
 from .._core.lifecycle import Core
 from .._core.scope import Scope
+from .._core.settings import Effect
 from .._core.state import COMMITTED, ROLLED_BACK, Member, log
 from .._drivers import PostgresDriver, Status
 from ..errors import Aborted, Error, Misuse, causes_of, marked
 from ..transaction import Transaction
-from ._caches import Levels, without_levels
+from ._caches import Levels
+from ._choices import Choices
 from ._iterators import Iterators
 from ._leases import AliasLease, is_elsewhere, taken
 from ._marks import Marks
@@ -65,29 +66,13 @@ def slot_here() -> Slot:
 
 
 @contextmanager
-def other_connections() -> Iterator[None]:
-    """Gives the aliases new connections for a block, if their own are in a transaction."""
-    slot = slot_here()
-    # Another connection would not see the test's rows, and its own would outlive the test.
-    if not settings.configured or slot.is_in_test_case() or not slot.active():
-        yield
-        return
-    own = [wrapper for wrapper in connections.all(initialized_only=True) if wrapper in slot.wrappers]
-    for wrapper in own:
-        del connections[wrapper.alias]
-    _local.slot = inner = Slot()
+def other_slot() -> Iterator[Slot]:
+    """Gives the calling thread a new slot for a block."""
+    before, _local.slot = slot_here(), Slot()
     try:
-        with without_levels():
-            yield
+        yield _local.slot
     finally:
-        added = [wrapper for wrapper in connections.all(initialized_only=True) if wrapper in inner.wrappers]
-        _local.slot = slot
-        for wrapper in added:
-            del connections[wrapper.alias]
-        for wrapper in own:
-            connections[wrapper.alias] = wrapper
-        for wrapper in added:
-            wrapper.close()
+        _local.slot = before
 
 
 @contextmanager
@@ -117,6 +102,7 @@ class _Savepoint(NamedTuple):
     changes: dict[str, int]
     iterators: int
     has_spared: bool
+    choices: int
 
 
 class Span(Member):
@@ -148,6 +134,8 @@ class Span(Member):
         self.levels = Levels(leader and leader.alias)
         self._changes: dict[str, int] = {}
         """How many writes and callbacks of each alias a rollback would undo."""
+        self._asked_for = ""
+        """The outcome for which Django has called the leader's own method."""
         self._has_others = False
         """Another alias than the leader has joined, or has tried to."""
         self._has_committed_part = self._is_going_on = self._may_have_committed = self._has_exit_failed = False
@@ -157,6 +145,10 @@ class Span(Member):
         self.core, self._slot.span = core, self
         self._savepoints, self._children = [], [0] * core.state.innermost.depth
         self._changes, self.marks.has_spared = {}, False
+        self.choices, self._joined = (
+            Choices(),
+            [one.lease.wrapper for one in self.branches() if isinstance(one.lease, AliasLease)],
+        )
         core.members.append(self)
         if not self.is_enclosed:
             # The names repeat, because pg_stat_statements keeps an entry for each.
@@ -174,7 +166,7 @@ class Span(Member):
             self.marks.check()
             if self.marks.has_spared:
                 self.marks.note_difference()
-        entry, self._entry = self._entry, None
+        entry, self._entry, self._asked_for = self._entry, None, COMMITTED if commit else ROLLED_BACK
         if entry:
             try:
                 with django_errors():
@@ -234,8 +226,24 @@ class Span(Member):
         """Whether the application has asked for a transaction on that alias. Otherwise it expects autocommit mode."""
         if self.marks.is_shared or not self.leader or any(alias == one.alias for one in (self.leader, *self.manual)):
             return True
-        blocks = self.flags["atomic_blocks"][self.depth : -1 if but_last else None]
+        return self._has_atomic(alias, but_last)
+
+    def _has_atomic(self, alias: str, but_last: bool = False) -> bool:
+        blocks = self.flags["atomic_blocks"][self.depth if self.leader else 1 : -1 if but_last else None]
         return any(alias == (one.using or DEFAULT_DB_ALIAS) for one in blocks)
+
+    def must_watch(self, wrapper: Any, effect: Effect) -> bool:
+        """Whether the server would end or undo a change of the settings at another time than it does without Covenant."""
+        if effect < Effect.LOCAL or wrapper.vendor != "postgresql" or not wrapper.branch.can_ask():
+            return False
+        if wrapper is self.leader or wrapper in self.manual:
+            return any(one.owner is not wrapper for one in self._savepoints)
+        return self._has_atomic(wrapper.alias) or (effect is Effect.LASTING and bool(self.leader))
+
+    def _tell_backends(self, method: str, *arguments: str, but: Any = None) -> None:
+        for wrapper in self._joined:
+            if wrapper is not but:
+                wrapper.tell_backend(method, *arguments)
 
     def note_change(self, alias: str) -> None:
         """Counts a write or a callback."""
@@ -300,11 +308,14 @@ class Span(Member):
             self._drop_callbacks(self._children[scope.depth - 1])
             self.marks.choose(False)
             self.levels.forget_reads()
+            self._tell_backends("savepoint_rollback", f"covenant_{scope.depth}")
         del self._children[scope.depth - 1 :]
 
     async def ended(self, io: Waiter, outcome: str) -> None:
         """As `Member.ended`. In a `TestCase` the callbacks stay where `captureOnCommitCallbacks` finds them."""
         self._may_have_committed = outcome != ROLLED_BACK
+        told = self.leader if outcome == self._asked_for and not self.is_enclosed else None
+        self._tell_backends("commit" if outcome == COMMITTED else "rollback", but=told)
         if self._is_going_on:
             return
         if outcome == COMMITTED and not self.is_enclosed:
@@ -313,6 +324,8 @@ class Span(Member):
             self._drop_callbacks(0)
         if not self.leader:
             self.close()
+        elif outcome == ROLLED_BACK and not self.manual:
+            self.choices.rolled_back(0, by=self.leader)
 
     async def afterwards(self, io: Waiter, outcome: str) -> None:
         if not self.leader:
@@ -369,6 +382,8 @@ class Span(Member):
 
     async def opened(self, io: Waiter, branch: Branch) -> None:
         """Sets the open savepoints. They must be in order with those of children, so these are set again."""
+        if isinstance(branch.lease, AliasLease):
+            self._joined.append(branch.lease.wrapper)
         for depth in range(self.core.state.innermost.depth + 1 if self._savepoints else 0):
             if depth:
                 await branch.begin_children([depth])
@@ -394,7 +409,14 @@ class Span(Member):
                 member.before_savepoint()
             marks = core.mark(), len(self._callbacks), set(core.open_calls), self._writes()
             savepoint = _Savepoint(
-                sid, owner, depth, *marks, dict(self._changes), self.iterators.count, self.marks.has_spared
+                sid,
+                owner,
+                depth,
+                *marks,
+                dict(self._changes),
+                self.iterators.count,
+                self.marks.has_spared,
+                len(self.choices.changes),
             )
             _send(self.branches(), "SAVEPOINT", savepoint)
         self._savepoints.append(savepoint)
@@ -410,15 +432,17 @@ class Span(Member):
                 return at
         raise OperationalError(f"The savepoint {sid} does not exist, or is older than the open nested transaction.")
 
-    def release(self, sid: str) -> None:
+    def release(self, sid: str, by: Any) -> None:
         """Releases a savepoint, and all later ones."""
         # PostgreSQL refuses it after a failed statement. Django then rolls back to it, so the others must still have it.
         branches = sorted(self.branches(), key=_has_failed_in_postgres, reverse=True)
         with django_errors():
             _send(branches, "RELEASE SAVEPOINT", self._savepoints[at := self._find(sid)])
-        del self._savepoints[at:]
+            del self._savepoints[at:]
+            if not (by is self.leader or by in self.manual or self._has_atomic(by.alias)):
+                self.choices.end_local(by)
 
-    def roll_back_to(self, sid: str) -> None:
+    def roll_back_to(self, sid: str, by: Any) -> None:
         """Undoes what has followed a savepoint: statements, callbacks, events, operations and calls."""
         core = self.core
         with django_errors():
@@ -433,6 +457,8 @@ class Span(Member):
                     raise Aborted("ROLLED_BACK", f"{why}; use tx.nested() for that")
                 self.iterators.fetch(savepoint.iterators)
                 _send(self.branches(), "ROLLBACK TO SAVEPOINT", savepoint)
+                self._tell_backends("savepoint_rollback", sid, but=by)
+                self.choices.rolled_back(savepoint.choices, by)
         self._changes = dict(savepoint.changes)
         # Without an owner, it is that of a block which asked for none.
         self.marks.has_spared = savepoint.has_spared or not savepoint.owner

@@ -21,6 +21,8 @@ from .._core.failures import code_of_connecting
 from .._core.lifecycle import Core
 from .._core.locked import holds_table_locks
 from .._core.scope import Scope
+from .._core.settings import other_settings
+from .._core.sharing import Sharing
 from .._core.sources import Lease
 from .._core.state import log
 from .._core.timing import Timing
@@ -29,9 +31,10 @@ from .._fastapi.requests import Holder, note_unfinished
 from ..errors import Aborted, Error, Misuse, marked
 from ._cursors import Cursor
 from ._direct import Direct
-from ._engines import GIVEN, current_core, name_in, scope_in, wait
+from ._engines import GIVEN, can_wait_here, current_core, name_in, scope_in, wait
 from ._errors import as_driver_error, began_earlier, fail_discarded, in_other_block
 from ._lent import Lent
+from ._seats import Seating, has_room
 from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, Query, Trace, trace_of
 
 _ONLY_LOOKED_AT = frozenset(
@@ -43,9 +46,10 @@ _ONLY_LOOKED_AT = frozenset(
 class User(Protocol):
     """The session that has made a connection."""
 
-    direct: Direct | None
+    direct: Direct[Router] | None
+    is_explicit: bool
 
-    def direct_for(self, router: Router) -> Direct | None:
+    def direct_for(self, router: Router) -> Direct[Router] | None:
         """The transaction in which its query runs, if that needs no branch."""
 
     def grow(self) -> Branch | None:
@@ -89,6 +93,7 @@ class Router:
     def __init__(self, engine: Engine, user: User | None) -> None:
         self._engine, self._user, self._given = engine, user, GIVEN[engine.dialect]
         self.dialect = engine.dialect
+        self.seating = Seating(engine)
         self._own: Any = None
         self._branch: Branch | None = None
         self._core: Core | None = None
@@ -111,6 +116,12 @@ class Router:
         can_wait = user.can_wait(self.dialect) if user else self._joins and current_core(self.dialect)
         if not (can_wait and hasattr(self.dialect, "default_isolation_level")):
             self._checked_out()
+        elif self.seating.is_hooked() and not (user and user.is_explicit) and (core := current_core(self.dialect)):
+            # The pool's listeners may choose another tenant by the time of the first statement.
+            if name_in(core, self.dialect) in core.branches:
+                self.seating.origin = self.seating.ask_pool()
+            elif has_room(engine):
+                self._checked_out()
 
     def _checked_out(self) -> Any:
         if self._own is None:
@@ -150,14 +161,15 @@ class Router:
         why = f"the transaction has begun in {self._given.name} with other options, such as its isolation level"
         return Misuse("OTHER_OPTIONS", f"{why}; set them on the engine, or before the transaction's first statement there")
 
-    def _level(self) -> str:
+    def level(self) -> str:
+        """Its isolation level."""
         level = self._options.get("isolation_level") or self.dialect.default_isolation_level
         return str(level).replace("_", " ").upper()
 
     def is_autocommit(self) -> bool:
         """Whether the application has asked that each statement commit by itself."""
         if "isolation_level" in self._options or self._own is None or self._is_lent:
-            return self._level() == "AUTOCOMMIT"
+            return self.level() == "AUTOCOMMIT"
         if self.dialect.name == "sqlite":
             return self._own.dbapi_connection.isolation_level is None
         asked = getattr(self._own.driver_connection, "get_autocommit", None)
@@ -208,8 +220,8 @@ class Router:
 
     def has_earlier_work(self) -> bool:
         """Whether something would be lost or weakened if its transaction outside the branch ended now."""
-        has_snapshot = self.dialect.name == "postgresql" or self._level() == "SERIALIZABLE"
-        is_strict = has_snapshot and self._level() in ("REPEATABLE READ", "SERIALIZABLE")
+        has_snapshot = self.dialect.name == "postgresql" or self.level() == "SERIALIZABLE"
+        is_strict = has_snapshot and self.level() in ("REPEATABLE READ", "SERIALIZABLE")
         return self._trace > (Trace.NOTHING if is_strict else Trace.READS) and not self._is_enclosing
 
     def has_written(self) -> bool:
@@ -218,17 +230,18 @@ class Router:
             return self._trace is Trace.WRITES
         return any(not scope.is_dropped() for scope in self._written)
 
-    def begin_direct(self) -> Direct | None:
+    def begin_direct(self) -> Direct[Router] | None:
         """A transaction without a branch, if its own connection to PostgreSQL is ready for one."""
         if self._own is None or self._trace or self._is_lent or self._is_closed or self._is_adopted or self.is_autocommit():
             return None
         lease = Lent(self, self._own)
-        if not isinstance(lease.driver, PostgresDriver) or lease.driver.status() is not Status.IDLE:
+        if not isinstance(lease.driver, PostgresDriver) or lease.driver.status() is not Status.IDLE or self.seating.carried:
             return None
+        self.seating.give_back(self._own)
         self._core = self._branch = None
-        return Direct(lease, lease.driver)
+        return Direct(self, lease, lease.driver)
 
-    def direct_for(self, query: Query) -> Direct | None:
+    def direct_for(self, query: Query) -> Direct[Router] | None:
         """As `route` and `note`, for a query that may need no branch."""
         if direct := self._user.direct_for(self) if self._user else None:
             self._trace = max(self._trace, query.trace)
@@ -268,6 +281,8 @@ class Router:
                 self._join(core)
             assert self._branch and isinstance(self._branch.lease, Lent)
             return self._branch.lease.pooled, self._branch
+        if not self._is_lent:
+            self.seating.give_back(self._own)
         return self._checked_out(), None
 
     def _check_other_covenant(self, statement: object) -> None:
@@ -307,8 +322,10 @@ class Router:
         is_taken = name in core.branches and not isinstance(core.branches[name].lease, Lent)
         key = f"{name} in SQLAlchemy" if is_taken else name
         if is_owned and self._is_adopted and key in core.branches:
-            # The application may have set this connection up, for example with a tenant's schema.
+            # Outside a block, the application may count on more of this connection than its settings, such as a lock.
             key = f"{name} on {id(self)}"
+        self.seating.give_back(self._own)
+        is_first = key not in core.branches and not core.is_opening(key)
         lease = self.lend() if key not in core.branches and (self._own is not None or self._options) else None
         try:
             branch = wait(self.dialect.is_async, lambda io: core.branch(io, scope_in(core.state), name, lease, key))
@@ -319,12 +336,18 @@ class Router:
         finally:
             self._is_lent = bool(lease) and any(one.lease is lease for one in list(core.branches.values()))
         assert isinstance(branch.lease, Lent)
-        if "isolation_level" in self._options and self._level() not in ("AUTOCOMMIT", branch.lease.router._level()):
+        if "isolation_level" in self._options and self.level() not in ("AUTOCOMMIT", branch.lease.lender.level()):
             raise core.state.fail(self._options_too_late())
         if self._is_enclosing and not self._is_lent:
             raise core.state.fail(began_earlier(f"the test's connection to {name}"))
         if not self._is_enclosing:
+            if self._own is not None and not self._is_lent:
+                self.seating.carry(self._own)
             self._end_own(keep=True)
+        if self._user and self._user.is_explicit:
+            self.seating.join_as_handle(branch)
+        else:
+            self.seating.join(branch, self._own, self._is_lent or (is_first and not lease), is_owned, not self._user)
         self._core, self._branch, self._written, self._writes = core, branch, set(), 0
 
     def lend(self) -> Lent:
@@ -336,18 +359,50 @@ class Router:
             self._own.cursor().execute("SELECT 1")
             self._trace = Trace.WRITES
         elif self._trace or lease.driver.is_in_transaction():
+            self.seating.carry(self._own)
             self._own.commit()
             self._trace = Trace.NOTHING
         self._is_lent = True
         return lease
 
-    def take_back(self, is_clean: bool) -> None:
+    def is_set_up(self) -> bool:
+        """Whether the connection that it has lent may have settings that another user of the pool would not get."""
+        return not self._is_closed and (self.seating.is_set_up or not self._user)
+
+    def sharing_for(self, branch: Branch) -> Sharing | None:
+        """As `Seating.sharing_for`."""
+        return self.seating.sharing_for(branch)
+
+    def carry_settings(self) -> None:
+        """Comes before the end of its session's own transaction, if the application takes that to go on."""
+        if self._joined() and self._branch and isinstance(self._branch.lease, Lent):
+            self.seating.carry(self._branch.lease.pooled)
+
+    def sit(self, branch: Branch, statement: object, values: object) -> Sharing | None:
+        """As `Seating.sit`."""
+        return self.seating.sit(branch, None if self._is_lent else self._own, statement, values)
+
+    def resume(self) -> None:
+        """Gives the branch its settings for what passes no cursor's `execute`, such as the rows of a stream."""
+        if self._joined() and (branch := self._branch) and not self.seating.is_seated():
+            if can_wait_here(branch.is_async):
+                with self._lent().in_turn(), branch.used(scope_in(branch.state)):
+                    self.sit(branch, "", None)
+            elif (seats := self._lent().seats) and seats.is_varied:
+                raise branch.state.fail(other_settings(branch.name, "another has run since get_raw_connection()"))
+
+    def take_back(self, lease: Lent, is_clean: bool) -> None:
         """The branch has ended."""
         self._is_lent = False
+        try:
+            self.seating.give_back(self._own if is_clean else None, lease, self._is_closed)
+        except Exception as error:
+            log.debug("closing a connection to %s, whose settings were not restored: %s", self._given.name, error)
+            is_clean = False
         if not is_clean:
             own, self._own = self._own, None
             # Another connection would lack what the application has set on this one.
-            self._is_closed |= self._is_adopted
+            self._is_closed |= self._is_adopted or (self.seating.is_set_up and not self._user)
             own.invalidate()
         elif self._is_closed:
             self._release()
@@ -406,16 +461,22 @@ class Router:
         pooled, branch = self.route(None)
         if branch:
             branch.check(scope_in(branch.state))
+            self.resume()
             branch.expose()
             wait(branch.is_async and branch.needs_announcement(), lambda _: branch.catch_up())
             branch.is_touched = True
+        self.seating.expose()
         self.note(Trace.WRITES, branch)
         return pooled
 
     def __getattr__(self, name: str) -> Any:
         if self._is_closed or not (name.startswith("_") or name in _ONLY_LOOKED_AT):
             return getattr(self._own if self._is_closed else self._exposed(), name)
-        lease = self._branch.lease if self._branch and not self._is_configuring else None
+        # Listeners note in `info` what they have set on a connection.
+        is_noted = name in ("info", "record_info")
+        self.seating.is_set_up |= is_noted
+        is_own = self._is_configuring or (is_noted and self._own is not None)
+        lease = self._branch.lease if self._branch and not is_own else None
         return getattr(lease.pooled if isinstance(lease, Lent) else self._checked_out(), name)
 
     @property
@@ -427,6 +488,7 @@ class Router:
         """In a block, it only says that the work is meant to stay."""
         if self._user:
             self._user.check_commit()
+        self.seating.end(keep=True)
         if not (core := self._joined()):
             if self.has_written() and any(peer.has_written() for peer in self._peers or ()) and not is_outside_on_purpose():
                 self._end_own(keep=False)
@@ -438,6 +500,7 @@ class Router:
 
     def rollback(self) -> None:
         """In a block, it fails the transaction or the child that has its changes."""
+        self.seating.end(keep=False)
         if not (core := self._joined()):
             self._end_own(keep=False)
         elif not (self._user and self._user.ends(self, core, False)):
@@ -477,9 +540,16 @@ class Router:
     def _close_special(self, transaction_reset: bool = False) -> None:
         if self._is_in_block():
             self.discard()
+            self.seating.end(keep=False)
+            self.check_in()
         self._is_closed, self._trace = True, Trace.NOTHING
         if not self._is_lent:
             self._release(transaction_reset)
+
+    def check_in(self) -> None:
+        """As `Seating.check_in`. A connection of its own gets its changes instead."""
+        if self._own is None or self._is_lent:
+            self.seating.check_in()
 
     def let_go(self, user: User) -> None:
         """Returns its idle connection, for which the claim of a key might otherwise wait in a full pool."""
@@ -489,7 +559,10 @@ class Router:
     def _release(self, was_reset: bool = False) -> None:
         own, self._own = self._own, None
         if own is not None:
-            own._close_special(transaction_reset=was_reset)
+            try:
+                self.seating.give_back(own if own.is_valid else None)
+            finally:
+                own._close_special(transaction_reset=was_reset)
 
     def invalidate(self, e: BaseException | None = None, soft: bool = False) -> None:
         """The connection has broken, or a statement on it was interrupted."""

@@ -11,11 +11,14 @@ from typing import Any, Protocol
 from .._core.branch import Branch
 from .._core.locked import may_lock_tables
 from .._core.mysql import MysqlBranch
+from .._core.sharing import Sharing
 from .._core.statements import implicit_commit_in
 from ..errors import causes_of
 from ._direct import Direct
 from ._engines import scope_in, wait
-from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, SAVEPOINT, Query, Trace, query_in, trace_of
+from ._lent import Lent
+from ._seats import Seating
+from ._statements import BEGINS, MAY_HAVE_TABLE_LOCKS, MYSQL, SAVEPOINT, Query, Trace, query_in, trace_of
 
 _OTHER_STATEMENTS = frozenset(("executemany", "callproc", "stream", "copy", "copy_expert", "copy_from", "copy_to"))
 
@@ -24,16 +27,21 @@ class Routing(Protocol):
     """What a cursor asks its connection. `Router` explains the methods."""
 
     dialect: Any
+    seating: Seating
 
     def route(self, statement: object) -> tuple[Any, Branch | None]: ...
 
-    def direct_for(self, query: Query) -> Direct | None: ...
+    def direct_for(self, query: Query) -> Direct[Any] | None: ...
 
     def grow(self) -> Branch | None: ...
 
     def note(self, trace: Trace, branch: Branch | None) -> None: ...
 
     def savepoint(self, found: re.Match[str]) -> str | None: ...
+
+    def sit(self, branch: Branch, statement: object, values: object) -> Sharing | None: ...
+
+    def resume(self) -> None: ...
 
     def is_shared(self) -> bool: ...
 
@@ -67,13 +75,17 @@ class Cursor:
         """As the driver's."""
         if isinstance(statement, str) and (found := SAVEPOINT.fullmatch(statement)):
             statement = self._router.savepoint(found)
+        elif self._router.seating.is_beginning_again and BEGINS.fullmatch(str(statement)):
+            statement = None
         return self if statement is None else self._send("execute", statement, *arguments, **named)
 
     def _send(self, method: str, *arguments: Any, **named: Any) -> Any:
         is_text = arguments and method not in ("callproc", "copy_from", "copy_to")
         statement = arguments[0] if is_text else named.get("query", named.get("statement", named.get("sql", "")))
+        values = arguments[1] if len(arguments) > 1 else None
         is_query = self._router.dialect.name == "postgresql" and method in ("execute", "executemany")
         if is_query and (query := query_in(statement)) and (direct := self._router.direct_for(query)):
+            self._router.seating.learn(statement, values)
             try:
                 if not direct.has_run:
                     direct.driver.let_begin()
@@ -89,7 +101,7 @@ class Cursor:
         if is_mysql and self._router.is_in_sessions_own() and implicit_commit_in(statement):
             pooled, branch = self._router.route("SELECT")
             if isinstance(branch, MysqlBranch):
-                with branch.trying(), _in_branch(branch, statement, method == "executemany"):
+                with branch.trying(), _in_branch(self._router, branch, statement, values, method == "executemany"):
                     result = getattr(real := self._on(pooled), method)(*arguments, **named)
                     self._router.note(Trace.WRITES, branch)
                     return self if result is real else result
@@ -97,7 +109,9 @@ class Cursor:
         real = self._on(pooled)
         if is_mysql and not branch and may_lock_tables(statement):
             pooled.info[MAY_HAVE_TABLE_LOCKS] = True
-        with _in_branch(branch, statement, method == "executemany") if branch else nullcontext():
+        if not branch:
+            self._router.seating.learn(statement, values)
+        with _in_branch(self._router, branch, statement, values, method == "executemany") if branch else nullcontext():
             self._router.note(trace_of(statement), branch)
             result = getattr(real, method)(*arguments, **named)
             if branch:
@@ -126,6 +140,11 @@ class Cursor:
         # A branch guards the connection's commit(). psycopg2 refuses that by itself, and SQLAlchemy always asks it for this.
         if name == "connection" and self._router.dialect.driver != "psycopg2":
             self._router.grow()
+        if name.startswith("fetch") and (
+            self._making[0] or self._making[1].get("name") or self._making[1].get("server_side")
+        ):
+            # A policy reads its variables again for the next rows of a cursor on the server.
+            self._router.resume()
         return partial(self._send, name) if name in _OTHER_STATEMENTS else getattr(self._made(), name)
 
     def __setattr__(self, name: str, value: object) -> None:
@@ -158,21 +177,22 @@ def _learn(branch: Branch, error: BaseException, is_batch: bool) -> None:
 
 
 @contextmanager
-def _in_branch(branch: Branch, statement: object, is_batch: bool) -> Iterator[None]:
+def _in_branch(router: Routing, branch: Branch, statement: object, values: object, is_batch: bool) -> Iterator[None]:
     branch.state.check()
-    turn = vars(branch.lease)["turn"]
-    wait(True, lambda _: turn.acquire()) if branch.is_async else turn.acquire()
-    try:
-        with branch.used(scope_in(branch.state)):
-            wait(branch.is_async, lambda _: branch.before(statement))
-            try:
-                yield
-            except BaseException as error:
-                _learn(branch, error, is_batch)
-                raise
-    except Exception:
-        if branch.is_async:
-            wait(True, branch.state.find_deadlock)
-        raise
-    finally:
-        turn.release()
+    assert isinstance(branch.lease, Lent)
+    with branch.lease.in_turn():
+        try:
+            with branch.used(scope_in(branch.state)):
+                sharing = router.sit(branch, statement, values)
+                wait(branch.is_async, lambda _: branch.before(statement))
+                try:
+                    yield
+                except BaseException as error:
+                    _learn(branch, error, is_batch)
+                    raise
+                if sharing and sharing.has_unread():
+                    wait(branch.is_async, lambda _: sharing.read())
+        except Exception:
+            if branch.is_async:
+                wait(True, branch.state.find_deadlock)
+            raise

@@ -9,22 +9,25 @@ from __future__ import annotations
 import asyncio
 import os
 import time
+from typing import Generic, TypeVar
 
 from covenant_client.waiting import Waiter
 
 from .._drivers import Commit, PostgresDriver, Status
 from ._engines import wait
-from ._lent import Lent
+from ._lent import Lender, Lent
+
+R = TypeVar("R", bound=Lender)
 
 
-class Direct:
+class Direct(Generic[R]):
     """A transaction that the driver itself begins with its first query."""
 
     has_run = has_written = False
     """Whether any of its queries has succeeded, and whether one of those changes rows."""
 
-    def __init__(self, lease: Lent, driver: PostgresDriver) -> None:
-        self.lease, self.router, self.driver, self.began_at = lease, lease.router, driver, time.monotonic()
+    def __init__(self, router: R, lease: Lent, driver: PostgresDriver) -> None:
+        self.lease, self.router, self.driver, self.began_at = lease, router, driver, time.monotonic()
         # It may become a branch in another process or thread.
         self.process, self.loop = os.getpid(), asyncio.get_running_loop() if driver.is_async else None
 
@@ -52,6 +55,6 @@ class Direct:
             self.lease.pooled.rollback()
         except BaseException as error:
             self.driver.discard()
-            self.router.take_back(is_clean=False)
+            self.router.take_back(self.lease, is_clean=False)
             if not isinstance(error, Exception):
                 raise

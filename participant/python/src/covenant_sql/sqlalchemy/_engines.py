@@ -8,16 +8,18 @@ from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
 from sqlalchemy.engine import Dialect
+from sqlalchemy.exc import MissingGreenlet
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block
 
 from .._core.current import binding, enclosing, outside
 from .._core.scope import Scope
+from .._core.settings import Server
 from .._core.sources import Lease, Source
 from .._core.state import State
 from .._core.timing import Timing
-from .._drivers import is_a
+from .._drivers import is_a, settled
 from .._versions import check
 from ..errors import SetupError
 
@@ -31,6 +33,8 @@ class Given:
     """What is known about an engine that some Covenant was given."""
 
     name: str
+    server: Server | None
+    """SQLite has no settings."""
     manager: Any = None
     """The `Covenant` or `AsyncCovenant` that commits its sessions."""
     has_warned: bool = False
@@ -91,3 +95,12 @@ def scope_in(state: State) -> Scope:
 def wait(is_async: bool, work: Callable[[Waiter], Coroutine[Any, Any, T]]) -> T:
     """Runs one of the library's coroutines from SQLAlchemy's code, which is in a greenlet under asyncio."""
     return await_only(work(ASYNCIO)) if is_async else block(work(BLOCKING))
+
+
+def can_wait_here(is_async: bool) -> bool:
+    """Whether `wait` would work."""
+    try:
+        wait(is_async, lambda _: settled(None))
+    except MissingGreenlet:
+        return False
+    return True

@@ -20,6 +20,7 @@ from sqlalchemy.orm.session import SessionTransactionState
 from sqlalchemy.util import greenlet_spawn
 
 from .._core.current import enclosing
+from .._core.settings import Server
 from .._core.state import ROLLED_BACK, UNKNOWN, log
 from .._fastapi.requests import REQUEST, note_unfinished
 from .._patches import around
@@ -30,8 +31,9 @@ from ._errors import refused_commit
 from ._explicit import open_session
 from ._members import MARK, WROTE_ELSEWHERE, dialects_of, has_one_bind
 from ._requests import note_commit, postpone_close
+from ._seats import BEGINNING
 from ._sessions import Part, known_part, part_of
-from ._statements import Trace, trace_of
+from ._statements import MYSQL, Trace, trace_of
 from ._twophase import IS_REPLACED, replace_phases
 
 _CONNECTING: ContextVar[list[Part] | None] = ContextVar("covenant_connecting", default=None)
@@ -43,8 +45,9 @@ def watched_source(name: str, engine: Any) -> EngineSource:
     """Prepares an engine that Covenant is given."""
     source = EngineSource(name, engine, functools.partial(open_session, engine))
     if engine.dialect not in GIVEN:
+        server = None if engine.dialect.name == "sqlite" else Server(engine.dialect.name in MYSQL)
         # Its manager refers to the engine, so a strong reference from the table would keep both for ever.
-        engine.dialect._covenant_given = given = Given(name)
+        engine.dialect._covenant_given = given = Given(name, server)
         GIVEN[engine.dialect] = weakref.proxy(given)
         event.listen(engine.dialect, "handle_error", _forget_frames)
         replace_phases(engine.dialect)
@@ -124,14 +127,18 @@ def _connection_for_bind(method: Any, transaction: SessionTransaction, bind: Any
         assert transaction._parent
         return transaction._parent._connection_for_bind(bind, options)
     if transaction._parent or bind in transaction._connections:
+        if part and part.joined and not transaction._parent and transaction.is_active:
+            options = part.joined.begins.before_use(transaction, bind, options)
         return method(transaction, bind, options)
     if isinstance(bind, Connection) and part:
         part.bind(bind)
     replaced = IS_REPLACED.set(bool(session.twophase and part and is_given and part.replaces_phases(dialect)))
     token = _CONNECTING.set([part] if part and is_given and not isinstance(bind, Connection) else None)
+    beginning = BEGINNING.set(True)
     try:
         connection = method(transaction, bind, options)
     finally:
+        BEGINNING.reset(beginning)
         _CONNECTING.reset(token)
         IS_REPLACED.reset(replaced)
     is_known = name_in(member.core, dialect) if member else is_given

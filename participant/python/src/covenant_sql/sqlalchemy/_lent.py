@@ -4,24 +4,42 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Protocol
 
 from sqlalchemy.util import greenlet_spawn
 
+from .._core.branch import Branch
+from .._core.settings import Settings
+from .._core.sharing import Sharing
 from .._core.sources import Lease
+from ._engines import wait
 
-if TYPE_CHECKING:
-    from ._connections import Router
+
+class Lender(Protocol):
+    """What a lease asks the owner of its connection. `Router` explains the methods."""
+
+    def level(self) -> str: ...
+
+    def is_set_up(self) -> bool: ...
+
+    def sharing_for(self, branch: Branch) -> Sharing | None: ...
+
+    def take_back(self, lease: Lent, is_clean: bool) -> None: ...
 
 
 class Lent(Lease):
     """A router's connection, for the time of one branch."""
 
-    def __init__(self, router: Router, pooled: Any) -> None:
+    seats: Sharing | None = None
+    usual: Settings | None = None
+    """The settings of another connection of the pool, once they were needed."""
+
+    def __init__(self, lender: Lender, pooled: Any) -> None:
         super().__init__(pooled.driver_connection)
-        self.router, self.pooled = router, pooled
-        self.turn = asyncio.Lock() if self.driver.is_async else threading.RLock()
-        """Sessions of several threads or tasks may share the branch, so their statements take turns."""
+        self.lender, self.pooled = lender, pooled
+        self._turn: Any = asyncio.Lock() if self.driver.is_async else threading.RLock()
         vars(self.driver)["adapter"] = pooled.dbapi_connection
         self._savepoints = 0
 
@@ -30,8 +48,32 @@ class Lent(Lease):
         self._savepoints += 1
         return f"covenant_session_{self._savepoints}"
 
+    def opened(self, branch: Branch) -> None:
+        self.seats = self.lender.sharing_for(branch)
+
+    async def before(self, query: object, values: object) -> None:
+        if self.seats:
+            await self.seats.before(self.driver.text_of(query), values=values)
+
+    async def settle(self) -> None:
+        if self.seats:
+            await self.seats.settle()
+
+    def undone(self, is_by_driver: bool = False) -> None:
+        if self.seats:
+            self.seats.undone(is_by_driver)
+
+    @contextmanager
+    def in_turn(self) -> Iterator[None]:
+        """Sessions of several threads or tasks may share the branch, so their statements take turns."""
+        wait(True, lambda _: self._turn.acquire()) if self.driver.is_async else self._turn.acquire()
+        try:
+            yield
+        finally:
+            self._turn.release()
+
     async def give_back(self, is_clean: bool) -> None:
         if self.driver.is_async:
-            await greenlet_spawn(self.router.take_back, is_clean)
+            await greenlet_spawn(self.lender.take_back, self, is_clean)
         else:
-            self.router.take_back(is_clean)
+            self.lender.take_back(self, is_clean)

@@ -24,6 +24,7 @@ from .._core.lifecycle import MAX_FLUSHES, Core, endless_flush
 from .._core.scope import Scope
 from .._core.state import COMMITTED, ROLLED_BACK, UNKNOWN, Member
 from ..errors import Aborted, Misuse
+from ._begins import Begins
 from ._connections import Router
 from ._engines import name_in, scope_in
 from ._errors import fail_discarded
@@ -223,11 +224,13 @@ class Joined(SessionMember):
         """What `commit()` has expired, for the listeners of after_commit. SQLAlchemy runs them before it expires."""
         self._commits = Commits(session)
         self._has_run_last = False
+        self.begins = Begins(session)
 
     def commit(self) -> None:
         """Stands in for the session's `commit()`."""
         session = self.session
         self._commit()
+        self.begins.ended(keep=True)
         if session.expire_on_commit:
             if session.dispatch.after_commit:
                 for one in session.identity_map.all_states():
@@ -271,6 +274,7 @@ class Joined(SessionMember):
         self._drop_changes()
         for router in routers_of(self.session):
             router.discard()
+        self.begins.ended(keep=False)
         self.session._expunge_states(list(self.session._new), to_transient=True)
         self.session._deleted.clear()
         self.session.expire_all()
@@ -282,6 +286,7 @@ class Joined(SessionMember):
         for connection, _, is_own, _ in list(root._connections.values()) if root else ():
             if is_own and isinstance(router := connection._dbapi_connection, Router):
                 router.discard()
+        self.begins.ended(keep=False)
         self.forget_objects()
         listeners, connections = self.session.dispatch, root._connections.values() if root else ()
         is_awaited = self._committed and (

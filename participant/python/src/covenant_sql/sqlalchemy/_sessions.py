@@ -51,7 +51,7 @@ class Part(Holder):
         self._session = weakref.ref(session)
         self.joined: Joined | None = None
         self._own: SessionMember | None = None
-        self.direct: Direct | None = None
+        self.direct: Direct[Router] | None = None
         """Its own transaction, while that needs no core."""
         self.handle: Any = None
         """The application's handle for its own transaction."""
@@ -209,7 +209,7 @@ class Part(Holder):
     def owns(self, core: Core) -> bool:
         return bool(self.own and self.own.core is core)
 
-    def direct_for(self, router: Router) -> Direct | None:
+    def direct_for(self, router: Router) -> Direct[Router] | None:
         if enclosing():
             return None
         if direct := self.direct:
@@ -226,7 +226,7 @@ class Part(Holder):
         if direct:
             await call(self.is_async, io, direct.roll_back)
 
-    def _take_direct(self) -> Direct | None:
+    def _take_direct(self) -> Direct[Router] | None:
         if not (self.direct and self._finalizer and self._finalizer.detach()):
             # If the session is gone, its transaction is being rolled back.
             return None
@@ -236,7 +236,7 @@ class Part(Holder):
     def grow(self) -> PostgresBranch | None:
         return self._branch_of(direct) if (direct := self._take_direct()) else None
 
-    def _branch_of(self, direct: Direct) -> PostgresBranch | None:
+    def _branch_of(self, direct: Direct[Router]) -> PostgresBranch | None:
         router = direct.router
         if not direct.has_run and direct.driver.status() is Status.IDLE:
             # The driver has refused the first query before it began.
@@ -369,6 +369,8 @@ class Part(Holder):
     def end_reads(self) -> None:
         """Ends the session's own transaction, which has changed nothing. What is pending belongs to the next one."""
         if self.own:
+            for router in routers_of(self._get_session()):
+                router.carry_settings()
             self.own.core.members.remove(self.own)
             self.end_own(keep=True)
 

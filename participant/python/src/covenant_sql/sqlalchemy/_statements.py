@@ -25,6 +25,8 @@ _MAX_CACHED_CHARACTERS = 8192
 MYSQL = ("mysql", "mariadb")
 MAY_HAVE_TABLE_LOCKS = "covenant_may_have_table_locks"
 """The key in a pooled connection's `info`. The locks of LOCK TABLES outlast a commit, and XA cannot start under them."""
+BEGINS = re.compile(r"\s*(?:BEGIN|START|SET\s+(?:(?:LOCAL|SESSION)\s+)?TRANSACTION)\b[^;]*;?\s*", re.IGNORECASE)
+"""The statements that only a transaction's begin allows."""
 SAVEPOINT = re.compile(r"(SAVEPOINT|RELEASE SAVEPOINT|ROLLBACK TO SAVEPOINT) (sa_savepoint_\d+)")
 """SQLAlchemy's own statements for `begin_nested`."""
 

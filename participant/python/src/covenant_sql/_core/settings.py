@@ -1,0 +1,220 @@
+"""Reads and writes the settings by which an application may choose its tenant. docs/reference/reach.md lists them.
+
+Every value comes from the server. A statement's text tells only when to ask, how long a change lasts, and the names of
+variables, which PostgreSQL does not list.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from enum import IntEnum
+from functools import lru_cache
+from numbers import Number
+from typing import Any
+
+from .._drivers import Answer, as_text
+from ..errors import Misuse
+from .statements import first_word, without_mysql_literals
+
+Settings = dict[str, str | None]
+"""None, or no entry, stands for the default. A variable has no entry only if its name was not known."""
+Run = Callable[[str], Awaitable[Answer]]
+
+MAX_VARIABLES = 256
+CATALOG_S = 60.0
+"""How long the names from the catalog are used before it is read again."""
+_MAX_CACHED_CHARACTERS = 8192
+
+_NOT_COMPARED = "lock_timeout|statement_timeout|idle_in_transaction_session_timeout|application_name|client_encoding"
+"""The transaction itself sets the first four, and the driver the last."""
+_SETS = re.compile(
+    r"(?:^|;)(?:\s|/\*(?:[^*]|\*(?!/))*\*/|--[^\n]*\n)*(?:SET|RESET|USE)\b"
+    rf"(?!\s+(?:(?:LOCAL|SESSION)\s+)?(?:TRANSACTION|CONSTRAINTS|CHARACTERISTICS|STATEMENT|{_NOT_COMPARED})\b)(\s+LOCAL\b)?",
+    re.IGNORECASE,
+)
+_SET_CONFIG = re.compile(rf"\bset_config\s*\((?!\s*'(?:{_NOT_COMPARED})')", re.IGNORECASE)
+_IS_LOCAL = re.compile(r"(?:,|=>)\s*(?:(true|'t'|'true')|false|'f'|'false')\s*\)", re.IGNORECASE)
+_CALLS = re.compile(
+    r"\bSELECT\s+(?:\*\s+FROM\s+)?(?!pg_|current_|(?:count|min|max|sum|avg|coalesce|exists|now|nextval)\b)[\w.\"]+\s*\(",
+    re.IGNORECASE,
+)
+_ABOUT_LAST_STATEMENT = re.compile(r"\b(?:ROW_COUNT|FOUND_ROWS|warning_count|error_count)\b", re.IGNORECASE)
+_DOTTED = r"[a-z_][a-z0-9_]*(?:[.][a-z_][a-z0-9_]*)+"
+_VARIABLE = re.compile(
+    rf"\b(?:(?:SET|RESET|SHOW)\s+(?:(?:LOCAL|SESSION)\s+)?|(?:set_config|current_setting)\s*\(\s*')({_DOTTED})",
+    re.IGNORECASE,
+)
+_TARGET = re.compile(r"\b(?:(?:RE)?SET\s+(?:(?:LOCAL|SESSION)\s+)?|set_config\s*\(\s*')([\w.]+)", re.IGNORECASE)
+_NAME_IS_VALUE = re.compile(r"\b(?:set_config|current_setting)\s*\(\s*[%$]", re.IGNORECASE)
+_USER_VARIABLE = re.compile(r"(?<![@\w])@\w{1,64}\b", re.ASCII)
+
+_POSTGRES_CATALOG = (
+    f"SELECT DISTINCT (regexp_matches(text, '(?:current_setting|set_config) *[(][[:space:]]*''({_DOTTED})''', 'gi'))[1] "
+    "FROM (SELECT prosrc FROM pg_proc WHERE oid >= 16384 "
+    # pg_get_expr would wait for the lock of each table, so the constants are read from the stored trees.
+    "UNION SELECT 'current_setting(''' || (SELECT string_agg(chr(code::int), '' ORDER BY at) "
+    "FROM unnest(string_to_array(bytes, ' ')) WITH ORDINALITY u (code, at) WHERE at > 4 AND code::int BETWEEN 32 AND 126) "
+    "|| '''' FROM (SELECT DISTINCT "
+    "(regexp_matches(tree, ':funcid (?:2077|3294) [^[]*[[] ([-0-9 ]+) []]', 'g'))[1] "
+    "FROM (SELECT concat(polqual, polwithcheck) FROM pg_policy UNION ALL SELECT adbin::text FROM pg_attrdef "
+    "UNION ALL SELECT ev_action::text FROM pg_rewrite WHERE oid >= 16384 "
+    "UNION ALL SELECT to_jsonb(p) ->> 'prosqlbody' FROM pg_proc p WHERE oid >= 16384 AND prosrc = '') t (tree)) b (bytes)"
+    ") s (text)"
+)
+"""2077 and 3294 are the fixed ids of current_setting, and the ids of an application's own objects begin at 16384."""
+_POSTGRES_SETTINGS = (
+    "SELECT name, setting FROM pg_settings WHERE source IN ('session', 'client') "
+    f"AND name !~ '^(transaction_.*|trace_notify|client_min_messages|{_NOT_COMPARED})$|[.]' "
+    "UNION ALL VALUES ('role', current_user::text), ('database', current_database()::text) "
+    "UNION ALL SELECT name, coalesce(current_setting(name, true), '') FROM unnest('{%s}'::text[]) name"
+)
+_MYSQL_CATALOG = (
+    "SELECT routine_definition FROM information_schema.routines WHERE routine_schema = DATABASE() "
+    "UNION ALL SELECT action_statement FROM information_schema.triggers WHERE event_object_schema = DATABASE()"
+)
+_MYSQL_SETTINGS = {
+    "database": "DATABASE()",
+    "role": "NULLIF(/*M! CONCAT('`', REPLACE( */ CURRENT_ROLE() /*M! , '`', '``'), '`') */, 'NONE')",
+    "time_zone": "NULLIF(@@session.time_zone, @@global.time_zone)",
+    "sql_mode": "NULLIF(@@session.sql_mode, @@global.sql_mode)",
+}
+
+
+class Effect(IntEnum):
+    """What a statement may do to the settings. `HIDDEN` is a function's change, of which nobody knows how long it lasts."""
+
+    NONE, HIDDEN, LOCAL, LASTING = range(4)
+
+
+def _scan(text: str, is_mysql: bool) -> tuple[Effect, frozenset[str], bool]:
+    """The effect, the variables, and whether the statement's values may tell more."""
+    if is_mysql:
+        names = _USER_VARIABLE.findall(without_mysql_literals(text)) if "@" in text else []
+        sets = _SETS.match(text) and not _ABOUT_LAST_STATEMENT.search(text)
+        return Effect.LASTING if sets else Effect.NONE, frozenset(names), False
+    word, has_function = first_word(text), "set_config" in (lower := text.lower()) or "current_setting" in lower
+    is_command = ";" in text or word in ("SET", "RESET", "SHOW")
+    spans = _SETS.findall(text) if is_command else []
+    if has_call := has_function and _SET_CONFIG.search(text):
+        spans += _IS_LOCAL.findall(text)
+    effect = _effect_of(spans)
+    if not spans and not (has_call or word in ("CALL", "DO") or (word == "SELECT" and _CALLS.search(text))):
+        effect = Effect.NONE
+    return effect, frozenset(_VARIABLE.findall(text.replace('"', "")) if is_command or has_function else ()), has_function
+
+
+def _effect_of(are_local: Iterable[object]) -> Effect:
+    found = {Effect.LOCAL if is_local else Effect.LASTING for is_local in are_local}
+    return found.pop() if len(found) == 1 else Effect.HIDDEN
+
+
+_known_scan = lru_cache(512)(_scan)
+
+
+def is_variable(name: str) -> bool:
+    """Whether the application has made up the name."""
+    return "." in name or name.startswith("@")
+
+
+def difference(old: Settings, new: Settings) -> Settings:
+    """What must be written to get from one to the other."""
+    names = (name for name in {**old, **new} if not is_variable(name) or (name in old and name in new))
+    return {name: new.get(name) for name in names if old.get(name) != new.get(name)}
+
+
+def set_by(text: str, settings: Settings) -> Settings:
+    """The settings that a statement names. No difference shows that it has made a local value last."""
+    names = map(str.lower, _TARGET.findall(text.replace('"', "")))
+    return {name: settings.get(name) for name in names if name in settings or name == "search_path"}
+
+
+def add_variables(old: Settings, new: Settings) -> None:
+    """Completes a reading with the variables whose names were not known then."""
+    old.update({name: value for name, value in new.items() if is_variable(name) and name not in old})
+
+
+def other_settings(database: str, why: object, way_out: str = "use one tenant in each transaction") -> Misuse:
+    """The error for a statement that would run with the schema, the role or the variables of another."""
+    what = f"a statement in {database} was not sent, because it cannot get the settings of its own connection ({why})"
+    return Misuse("OTHER_SETTINGS", f"{what}; {way_out}")
+
+
+class Server:
+    """Knows the variables that an application uses in one database, and how to ask for them."""
+
+    def __init__(self, is_mysql: bool) -> None:
+        self.is_mysql = is_mysql
+        self.variables: frozenset[str] = frozenset()
+        self._catalog_at = -math.inf
+
+    def _add(self, names: Iterable[str]) -> None:
+        new = {name for name in map(str.lower, names) if not name.startswith(("covenant.", "@covenant_"))} - self.variables
+        if new and len(self.variables) < MAX_VARIABLES:
+            self.variables |= new
+
+    def learn(self, text: str, values: Any = None) -> Effect:
+        """Comes before a statement of the application."""
+        effect, names, has_function = (_known_scan if len(text) <= _MAX_CACHED_CHARACTERS else _scan)(text, self.is_mysql)
+        if names:
+            self._add(names)
+        if has_function and isinstance(values, Mapping | list | tuple):
+            given = list(values.values() if isinstance(values, Mapping) else values)
+            if _NAME_IS_VALUE.search(text):
+                # A name comes first, or after the two or three arguments of an earlier call.
+                step = 3 if any(isinstance(one, bool) for one in given) else 2
+                self._add(one for one in given[::step] if isinstance(one, str) and re.fullmatch(_DOTTED, one.lower()))
+            if effect is Effect.HIDDEN:
+                return _effect_of(one for one in given if isinstance(one, bool))
+        return effect
+
+    def is_complete(self, settings: Settings) -> bool:
+        """Whether a reading has all variables that are known now."""
+        return self.variables <= settings.keys()
+
+    async def read(self, run: Run) -> Settings:
+        """The settings of a connection. In PostgreSQL this takes the snapshot of an open transaction."""
+        if time.monotonic() > self._catalog_at + CATALOG_S:
+            texts = [as_text(row[0]) for row in (await run(_MYSQL_CATALOG if self.is_mysql else _POSTGRES_CATALOG)).rows]
+            self._add([name for text in texts for name in _scan(text, True)[1]] if self.is_mysql else texts)
+            self._catalog_at = time.monotonic()
+        names = sorted(self.variables)
+        if not self.is_mysql:
+            return {as_text(name): as_text(value) for name, value in (await run(_POSTGRES_SETTINGS % ",".join(names))).rows}
+        columns = [*_MYSQL_SETTINGS.values(), *(f"{name}, HEX({name}), COLLATION({name})" for name in names)]
+        row = iter((await run(f"SELECT {', '.join(columns)}")).rows[0])
+        found: Settings = {name: as_text(value) for name in _MYSQL_SETTINGS if (value := next(row)) is not None}
+        return found | {name: _mysql_literal(next(row), next(row), next(row)) for name in names}
+
+    async def write(self, run: Run, settings: Settings, is_local: bool) -> None:
+        """Only PostgreSQL has settings that end with the transaction. It refuses another `database`."""
+        # The role decides which schemas MySQL lets it use, and may lack the right to change a setting in PostgreSQL.
+        pairs = sorted(settings.items(), key=lambda pair: (pair[0] == "role") != self.is_mysql)
+        if self.is_mysql:
+            for name, value in pairs:
+                await run(_mysql_assignment(name, value))
+        elif calls := [f"set_config('{name}', {_postgres_literal(name, value)}, {is_local})" for name, value in pairs]:
+            await run(f"SELECT {', '.join(calls)}")
+
+
+def _postgres_literal(name: str, value: str | None) -> str:
+    text = "NULL" if value is None else f"convert_from(decode('{value.encode().hex()}', 'hex'), 'UTF8')"
+    return f"coalesce(nullif({text}, session_user::text), 'none')" if name == "role" else text
+
+
+def _mysql_literal(value: object, digits: Any, collation: Any) -> str | None:
+    if value is None or isinstance(value, Number):
+        return None if value is None else str(value)
+    return f"_{as_text(collation).partition('_')[0]} X'{as_text(digits)}' COLLATE `{as_text(collation)}`"
+
+
+def _mysql_assignment(name: str, value: str | None) -> str:
+    if name == "database":
+        return f"USE `{(value or '').replace('`', '``')}`"
+    if name == "role":
+        return f"SET ROLE {value or 'NONE'}"
+    if is_variable(name):
+        return f"SET {name} = {value or 'NULL'}"
+    return f"SET SESSION {name} = DEFAULT" if value is None else f"SET SESSION {name} = '{value}'"

@@ -1,0 +1,175 @@
+"""Gives the aliases other connections inside `outside()`, with the tenant that the application has chosen on their own."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import cache
+from typing import Any
+from uuid import UUID
+
+from django.conf import settings
+from django.db import Error, connections
+
+from covenant_client.waiting import BLOCKING, block
+
+from .._core.settings import Effect, Server, Settings, difference, other_settings, set_by
+from .._core.sources import Lease
+from .._drivers import Answer, PostgresDriver, Status
+from ._caches import without_levels
+from ._span import other_slot, slot_here
+
+_BEFORE_SNAPSHOT = re.compile(r"\s*(?:SET\s+TRANSACTION|BEGIN|START|COMMIT|ROLLBACK)\b", re.IGNORECASE)
+
+
+@contextmanager
+def other_connections() -> Iterator[None]:
+    """Gives the aliases new connections for a block, if their own are in a transaction."""
+    slot = slot_here()
+    # Another connection would not see the test's rows, and its own would outlive the test.
+    if not settings.configured or slot.is_in_test_case() or not slot.active():
+        yield
+        return
+    own = [wrapper for wrapper in connections.all(initialized_only=True) if wrapper in slot.wrappers]
+    for wrapper in own:
+        del connections[wrapper.alias]
+    with ExitStack() as ending, other_slot() as inner:
+        try:
+            for wrapper in own:
+                if wrapper.alias in connections.settings:
+                    StandIn.make(wrapper)
+            with without_levels():
+                yield
+        finally:
+            added: list[Any] = [one for one in connections.all(initialized_only=True) if one in inner.wrappers]
+            for other in added:
+                del connections[other.alias]
+                ending.callback(other.close)
+                if other.stand_in:
+                    ending.callback(other.stand_in.end)
+            for wrapper in own:
+                connections[wrapper.alias] = wrapper
+
+
+@cache
+def _djangos_own(kind: type) -> frozenset[str]:
+    base = next(one for one in kind.__mro__ if one.__module__.startswith("django."))
+    return frozenset((*dir(base), *vars(base({})), "isolation_level"))
+
+
+def _choices_of(wrapper: Any) -> dict[str, object]:
+    """What a backend or the application has noted on a wrapper. Any other object may belong to its connection."""
+    known = _djangos_own(wrapper.__class__) | wrapper.covenant_attributes
+    return {
+        name: value
+        for name, value in vars(wrapper).items()
+        if name not in known and not callable(value)
+        if isinstance(value, str | int | UUID | None) or "tenant" in name or "schema" in name
+    }
+
+
+def _run(wrapper: Any) -> Any:
+    """Runs the library's statements, so that they neither make the alias join nor count as the application's."""
+
+    async def run(sql: str) -> Answer:
+        with wrapper.aside(), wrapper.wrap_database_errors:
+            if not wrapper.branch:
+                return await Lease(wrapper.connection).driver.run(sql)
+            answer: Answer = await wrapper.branch.take_step(BLOCKING, lambda branch: branch.run_own(sql))
+            return answer
+
+    return run
+
+
+def _status(wrapper: Any) -> Status | None:
+    return driver.status() if isinstance(driver := Lease(wrapper.connection).driver, PostgresDriver) else None
+
+
+class StandIn:
+    """Ties the wrapper of `outside()` to the one in whose place it is."""
+
+    def __init__(self, wrapper: Any, original: Any) -> None:
+        self._wrapper, self._original, self._choices = wrapper, original, _choices_of(wrapper)
+        self._server: Server = original.covenant_server
+        self._undoing: Settings = {}
+        self._local: Settings = {}
+        """What is set for each statement. Behind a pooler, a lasting setting would reach other clients."""
+        self._overridden: tuple[object, Settings] = None, {}
+        """What the application has set itself in a branch."""
+
+    @staticmethod
+    def make(original: Any) -> None:
+        """Makes the alias's new wrapper, without a connection."""
+        # All wrappers of an alias share the dictionary, in which a backend may note its tenant.
+        noted = dict(original.settings_dict)
+        wrapper: Any = connections[original.alias]
+        original.settings_dict.update(noted)
+        if type(wrapper) is type(original):
+            wrapper.execute_wrappers = list(original.execute_wrappers)
+            vars(wrapper).update(_choices_of(original))
+            wrapper.tell_backend("rollback")
+            wrapper.stand_in = StandIn(wrapper, original)
+
+    def _wanted(self) -> tuple[Settings, bool] | None:
+        """The original's settings, if it has changed any, and whether they may be local."""
+        original = self._original
+        if not (original.connection and original.effects):
+            return original.stand_in._wanted() if original.stand_in else None
+        if _status(original) in (Status.FAILED, Status.BUSY, Status.CLOSED):
+            if original.effects == {Effect.HIDDEN}:
+                return None
+            way_out = "use outside() after the failed block has ended"
+            raise other_settings(original.covenant_name, "that is in a failed transaction, or busy", way_out)
+        return block(self._server.read(_run(original))), original.effects != {Effect.LASTING}
+
+    def connected(self) -> None:
+        """Gives the new connection the settings of the original."""
+        if found := self._wanted():
+            (wanted, is_local), own = found, block(self._server.read(_run(self._wrapper)))
+            if is_local:
+                self._local = difference(own, wanted)
+            else:
+                self._undoing = difference(wanted, own)
+                block(self._server.write(_run(self._wrapper), difference(own, wanted), is_local=False))
+
+    @contextmanager
+    def statement(self, sql: object, effect: Effect) -> Iterator[None]:
+        """Surrounds a statement, after the alias has joined if it is in a block."""
+        wrapper, text = self._wrapper, sql if isinstance(sql, str) else ""
+        overridden = self._overridden[1] if wrapper.branch and self._overridden[0] is wrapper.branch else {}
+        self._overridden = wrapper.branch, overridden | set_by(text, self._local) if effect else overridden
+        if effect is Effect.LASTING:
+            self._local = {name: value for name, value in self._local.items() if name not in set_by(text, self._local)}
+        wanted = {name: value for name, value in self._local.items() if name not in overridden}
+        if not wanted or _BEFORE_SNAPSHOT.match(text) or _status(wrapper) not in (Status.IDLE, Status.IN_TRANSACTION):
+            yield
+            return
+        with ExitStack() as stack:
+            run = _run(wrapper)
+            if _status(wrapper) is Status.IDLE:
+                block(run("BEGIN"))
+                # After a failed statement this rolls back.
+                stack.callback(block, run("COMMIT"))
+            block(self._server.write(run, wanted, is_local=True))
+            yield
+
+    def before_copy(self) -> None:
+        """A COPY or a stream outlasts its call, so only a block can give it local settings."""
+        if self._local and not self._wrapper.branch:
+            raise other_settings(self._original.covenant_name, "they are local", "put it in an atomic block")
+        with self.statement("", Effect.NONE):
+            pass
+
+    def end(self) -> None:
+        """Comes before the connection is closed, which may return it to a pool."""
+        wrapper = self._wrapper
+        changed = {name: value for name, value in _choices_of(wrapper).items() if value is not self._choices.get(name)}
+        if changed:
+            vars(self._original).update(changed)
+            self._original.tell_backend("savepoint_rollback", "covenant")
+        if self._undoing and wrapper.connection:
+            try:
+                block(self._server.write(_run(wrapper), self._undoing, is_local=False))
+            except Error:
+                Lease(wrapper.connection).driver.discard()

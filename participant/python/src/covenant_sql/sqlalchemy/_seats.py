@@ -1,0 +1,213 @@
+"""Finds the settings with which a connection comes to a branch, and gives it back those that it has changed there."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from contextvars import ContextVar
+from typing import Any
+
+from sqlalchemy.engine import Engine
+from sqlalchemy.pool import NullPool, QueuePool
+
+from .._core.branch import Branch
+from .._core.settings import Effect, Settings, add_variables
+from .._core.sharing import Seat, Sharing
+from .._core.sources import Lease
+from .._core.state import COMMITTED
+from .._drivers import PostgresDriver, Status
+from ._engines import GIVEN, wait
+from ._lent import Lent
+
+BEGINNING: ContextVar[bool] = ContextVar("covenant_beginning", default=False)
+"""SQLAlchemy is running the listeners for the begin of a session's transaction."""
+
+
+def has_hooks(engine: Engine) -> bool:
+    """Whether the application's code runs at each checkout, and so may choose a tenant there."""
+    functions: list[object] = [*(pool := engine.pool).dispatch.checkout]
+    if isinstance(pool, NullPool):
+        functions += [*pool.dispatch.connect, *engine.dialect.dispatch.do_connect, pool._creator]
+    return any(not str(getattr(one, "__module__", "")).startswith(("sqlalchemy.", "opentelemetry.")) for one in functions)
+
+
+def has_room(engine: Engine) -> bool:
+    """Whether the pool would give a further connection at once."""
+    if isinstance(pool := engine.pool, QueuePool):
+        return pool.checkedin() > 0 or not 0 <= pool._max_overflow <= pool.overflow()
+    return isinstance(pool, NullPool)
+
+
+class Seating:
+    """The settings of one router."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine, self._server = engine, GIVEN[engine.dialect].server
+        self.is_set_up = False
+        """Its own connection may differ from the pool's others."""
+        self.origin: Settings | None = None
+        """What its next seat begins with, if that has been read already."""
+        self.carried: Settings | None = None
+        """The settings of a transaction that the library has ended, although the application takes it to go on."""
+        self._seat: Seat | None = None
+        self._branch: Branch | None = None
+        self._is_new = self._is_lender = False
+        self.is_beginning_again = False
+        """The listeners for a begin are running in a transaction that goes on."""
+
+    def is_hooked(self) -> bool:
+        """As `has_hooks`, for a database that has settings."""
+        return bool(self._server) and has_hooks(self._engine)
+
+    def learn(self, statement: object, values: object) -> None:
+        """Comes before a statement that has no seat."""
+        if self._server and (not isinstance(statement, str) or self._server.learn(statement, values)):
+            self.is_set_up = True
+
+    @contextmanager
+    def _running(self, pooled: Any) -> Iterator[Any]:
+        """Gives a function that runs a statement, and ends the transaction if that has begun one."""
+        driver = Lease(pooled.driver_connection).driver
+        was_idle = not driver.is_in_transaction()
+        yield driver.run
+        if was_idle and driver.is_in_transaction() is not False:
+            pooled.commit()
+
+    def _read(self, pooled: Any) -> Settings:
+        server = self._server
+        assert server
+        with self._running(pooled) as run:
+            return wait(self._engine.dialect.is_async, lambda _: server.read(run))
+
+    def ask_pool(self) -> Settings:
+        """The settings that a checkout gives now. It waits for no connection, because blocks like this one may have all."""
+        pool = self._engine.pool if has_room(self._engine) else self._engine.pool.recreate()
+        try:
+            with closing(pool.connect()) as pooled:
+                return self._read(pooled)
+        finally:
+            if pool is not self._engine.pool:
+                pool.dispose()
+
+    def carry(self, pooled: Any) -> None:
+        """Comes before the library ends a transaction that the application takes to go on."""
+        if self.carried is None and (self.is_set_up or self.is_hooked()):
+            driver = Lease(pooled.driver_connection).driver
+            if isinstance(driver, PostgresDriver) and driver.status() is Status.IN_TRANSACTION:
+                self.carried = self._read(pooled)
+
+    def sharing_for(self, branch: Branch) -> Sharing | None:
+        """For a branch that has been opened on its connection."""
+        if not self._server:
+            return None
+        sharing = Sharing(branch, self._server, self.is_hooked())
+        sharing.handle.origin = self.carried
+        return sharing
+
+    def join(self, branch: Branch, own: Any, is_first: bool, is_alone: bool, is_held: bool) -> None:
+        """`is_first` says that it has opened the branch, and `is_alone` that the transaction is its session's own.
+
+        `is_held` says that the application has made the connection, and may have done anything with it.
+        """
+        sharing, origin, carried, self.origin, self.carried = _sharing_of(branch), self.origin, self.carried, None, None
+        self._branch, self._seat, self._is_lender, self._is_new = branch, None, is_first, False
+        if not sharing:
+            return
+        if is_first or (is_alone and own is None):
+            carried = carried or sharing.handle.origin
+        elif own is not None and (is_held or self.is_set_up or self.is_hooked()):
+            origin = origin or self._read(own)
+        elif self.is_hooked():
+            origin = origin or self.ask_pool()
+        if origin or carried or not is_alone:
+            self._is_new = not (origin or carried or is_first)
+            self._seat = sharing.seat_from_pool() if self._is_new else Seat(origin, carried)
+
+    def join_as_handle(self, branch: Branch) -> None:
+        """As `join`, for `tx.session()`."""
+        self._branch, self._seat = branch, sharing.handle if (sharing := _sharing_of(branch)) else None
+
+    def sit(self, branch: Branch, own: Any, statement: object, values: object) -> Sharing | None:
+        """Comes before a statement, whose sender has the turn. `own` is its connection, if that is idle."""
+        if not (self._server and branch is self._branch and (seat := self._seat) and (sharing := _sharing_of(branch))):
+            self.learn(statement, values)
+            return None
+        self._server.learn(text := branch.driver.text_of(statement), values)
+        if self._is_new and branch.can_ask():
+            seat.begin_with(self._usual(branch, sharing))
+            self._is_new = False
+        if seat.origin and not (self._is_lender or seat is sharing.handle or self._server.is_complete(seat.origin)):
+            add_variables(seat.origin, self.ask_pool() if own is None else self._read(own))
+        is_set_up = BEGINNING.get() or bool(self._engine.dispatch.begin and not seat.has_worked)
+        wait(branch.is_async, lambda _: sharing.before(text, seat, values, is_set_up))
+        return sharing
+
+    def is_seated(self) -> bool:
+        """Whether the branch has its settings without another statement."""
+        if not (found := self._open()):
+            return True
+        sharing, seat = found
+        return sharing.is_ready_for(seat)
+
+    def _usual(self, branch: Branch, sharing: Sharing) -> Settings | None:
+        """What any connection of the pool has, if the branch's may differ from that."""
+        lease = branch.lease
+        assert isinstance(lease, Lent)
+        if lease.usual is None and (sharing.is_base_changed or lease.lender.is_set_up()):
+            if sharing.base is None:
+                wait(branch.is_async, lambda _: sharing.read())
+            url, changed = self._engine.url, {(name, value) for name, value in (sharing.base or {}).items() if value}
+            if not changed <= {("database", url.database), ("role", url.username)}:
+                lease.usual = self.ask_pool()
+        return lease.usual
+
+    def _open(self) -> tuple[Sharing, Seat] | None:
+        sharing = _sharing_of(self._branch) if self._branch else None
+        return (sharing, self._seat) if sharing and self._seat and self._seat is not sharing.handle else None
+
+    def end(self, keep: bool) -> None:
+        """Follows `commit()` or `rollback()`."""
+        if found := self._open():
+            found[1].end(keep)
+        self.carried = None
+
+    def expose(self) -> None:
+        """The application has got the driver's connection, whose statements nobody sees."""
+        if found := self._open():
+            found[1].has_called = True
+            found[0].is_base_changed |= found[0].base is None
+        else:
+            self.is_set_up = True
+
+    def check_in(self) -> None:
+        """Without Covenant, its connection would be back in the pool now."""
+        if found := self._open():
+            found[0].leave(found[1])
+
+    def check_out_again(self) -> None:
+        """Without Covenant, its session would get a connection from the pool now."""
+        if (found := self._open()) and (self.is_hooked() or found[1].has_called):
+            sharing, self._is_new, self._is_lender = found[0], not self.is_hooked(), False
+            self._seat = sharing.seat_from_pool() if self._is_new else Seat(self.ask_pool())
+
+    def give_back(self, own: Any, lent: Lent | None = None, is_closed: bool = False) -> None:
+        """Gives its own connection what would last on it, once that is free. `lent` is the lease that has just ended."""
+        seat, branch, self._seat, self._branch = self._seat, self._branch, None, None
+        sharing, has_committed = lent and lent.seats, bool(branch and branch.state.outcome == COMMITTED)
+        owed = seat.lasting(has_committed) if seat else {}
+        self.is_set_up |= bool(owed or (seat and seat.has_called))
+        if sharing and sharing.base and sharing.is_shared:
+            names = sharing.spoiled[Effect.LASTING]
+            if seat and not (is_closed or sharing.is_base_changed):
+                names = names | (sharing.spoiled[Effect.HIDDEN] - seat.hidden())
+            first = {name: sharing.base.get(name) for name in names}
+            owed = first | owed | (sharing.left.lasting() if is_closed else {})
+        elif lent and (has_committed or lent.is_enclosed or not isinstance(lent.driver, PostgresDriver)):
+            return
+        if owed and own is not None and (server := self._server):
+            with self._running(own) as run:
+                wait(self._engine.dialect.is_async, lambda _: server.write(run, owed, is_local=False))
+
+
+def _sharing_of(branch: Branch) -> Sharing | None:
+    return branch.lease.seats if isinstance(branch.lease, Lent) else None

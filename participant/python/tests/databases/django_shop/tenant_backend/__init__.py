@@ -1,0 +1,1 @@
+"""The backend of django-tenants, combined as the guide says."""

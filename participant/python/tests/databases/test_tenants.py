@@ -1,0 +1,163 @@
+"""A statement has the settings of its own connection. test_differential.py tries random programs."""
+
+import asyncio
+from contextlib import nullcontext, suppress
+
+import pytest
+from django.db import DatabaseError, connections, transaction
+from sqlalchemy import MetaData, Table, column, create_engine, event, select, text
+from sqlalchemy.ext.asyncio import async_sessionmaker
+from sqlalchemy.orm import Session, sessionmaker
+
+from covenant_sql import AsyncCovenant, Covenant, Misuse, SetupError, outside
+from covenant_sql._core.settings import Server
+from covenant_sql.sqlalchemy import manage, transaction_of
+
+from .django_shop import setup  # noqa: F401
+from .orm import Cancelled, application, async_engines, place, url_for
+from .shop import COORDINATOR, by_url, insert, items, sql
+from .test_django import closed_connections  # noqa: F401
+
+VISIBLE = text("SELECT tenant FROM tenants.note")
+
+
+@pytest.fixture
+def notes():
+    """Only the catalog has the name of the policy's variable."""
+    sql(
+        "orders",
+        """CREATE SCHEMA tenants; CREATE TABLE tenants.note AS SELECT unnest('{red,blue,red}'::text[]) tenant;
+        ALTER TABLE tenants.note ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+        CREATE POLICY own ON tenants.note USING (tenant = current_setting('shop.owner', true));
+        CREATE FUNCTION tenants.become(text) RETURNS text LANGUAGE sql
+        AS $$ SELECT set_config('shop' || '.owner', $1, true) $$""",
+    )
+    yield
+    sql("orders", "DROP SCHEMA tenants CASCADE")
+
+
+def become(on, tenant):
+    on.execute(text("SELECT tenants.become(:tenant)"), {"tenant": tenant})
+
+
+def listening(engine):
+    make = sessionmaker(engine)
+    event.listen(make, "after_begin", lambda session, _, on: become(on, session.info["of"]))
+    return make
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_a_policy_follows_its_session_also_in_a_stream(notes, driver):
+    engine = create_engine(url_for(driver), pool_size=1, max_overflow=0, pool_timeout=5)
+    with manage(Covenant(COORDINATOR, {"orders": engine})).transaction():
+        red, blue, nobody = (Session(engine) for _ in range(3))
+        become(red, "red")
+        become(blue, "blue")
+        rows = red.scalars(VISIBLE, execution_options={"yield_per": 1})
+        assert [(one, blue.scalar(VISIBLE), nobody.scalar(VISIBLE)) for one in rows] == [("red", "blue", None)] * 2
+        red.commit()
+        assert red.scalar(VISIBLE) is None
+    engine.dispose()
+
+
+@pytest.mark.parametrize("driver", ["asyncpg", "psycopg"])
+def test_tasks_keep_their_tenants(notes, driver):
+    async def main():
+        engine = async_engines(driver)["orders"]
+        make = async_sessionmaker(engine, sync_session_class=listening(None).class_)
+
+        async def look(tenant):
+            async with make(info={"of": tenant}) as session:
+                return {await session.scalar(VISIBLE) for _ in range(3)}
+
+        async with manage(AsyncCovenant(COORDINATOR, {"orders": engine})).transaction():
+            assert await asyncio.gather(look("red"), look("blue")) == [{"red"}, {"blue"}]
+        await engine.dispose()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("step", ["block", "key", "aborted child"])
+def test_a_listeners_choice_outlasts_the_librarys_own_steps(notes, step):
+    with application() as app, listening(app.engines["orders"])(info={"of": "red"}) as session:
+        if step != "aborted child":
+            session.scalar(VISIBLE)
+        with nullcontext(transaction_of(session, key="k")) if step == "key" else app.covenant.transaction() as tx:
+            with suppress(Cancelled), tx.nested():
+                assert session.scalar(VISIBLE) == "red"
+                raise Cancelled
+            assert session.scalar(VISIBLE) == "red"
+
+
+def test_what_the_transactions_own_connection_sets_holds_for_all(notes):
+    with application() as app, app.covenant.transaction() as tx:
+        own, engine = tx.connection("orders"), app.engines["orders"]
+        own.execute("SET LOCAL shop.owner = 'red'")
+        own.execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+        assert listening(engine)(info={"of": "blue"}).scalar(VISIBLE) == "blue"
+        assert own.execute(VISIBLE.text).fetchone() == ("red",)
+        for undoing in (tx.nested, own.transaction):
+            with suppress(Cancelled), undoing():
+                own.execute("SET LOCAL shop.owner = 'blue'")
+                own.execute("SELECT 1")
+                raise Cancelled
+            assert (Session(engine).scalar(VISIBLE), own.execute(VISIBLE.text).fetchone()) == ("red", ("red",))
+
+
+def test_a_session_translates_schemas_anew_after_its_commit():
+    with application() as app, app.covenant.transaction(), Session(app.engines["orders"]) as session:
+        for schema, name in (("pg_catalog", "pg_class"), ("information_schema", "tables")):
+            session.connection(execution_options={"schema_translate_map": {"tenant": schema}})
+            assert (
+                session.scalar(select(column("1", is_literal=True)).select_from(Table(name, MetaData(), schema="tenant")))
+                == 1
+            )
+            session.commit()
+
+
+@pytest.mark.parametrize("options", [None, {}, {"key": "k"}])
+def test_one_plain_session_asks_for_no_setting(monkeypatch, options):
+    monkeypatch.delattr(Server, "read")
+    with (
+        application() as app,
+        nullcontext() if options is None else app.covenant.transaction(**options),
+        app.sessions() as session,
+    ):
+        for item in (1, 2):
+            with session.begin_nested():
+                place(session, item)
+            session.commit()
+    assert items() == [[1, 2], [1, 2]]
+
+
+def test_another_database_is_refused():
+    with application(pool_size=2) as app, app.engines["orders"].connect() as first:
+        event.listen(first.engine, "do_connect", lambda _, __, ___, named: named.update(dbname="other"))
+        with first.engine.connect() as second, pytest.raises(Misuse, match="OTHER_SETTINGS"), app.covenant.transaction():
+            for connection in (first, second):
+                connection.execute(text("SELECT 1"))
+
+
+def test_django_refuses_to_guess_the_tenant_of_a_failed_transaction():
+    with pytest.raises(Misuse, match="OTHER_SETTINGS"), transaction.atomic(), connections["default"].cursor() as cursor:
+        cursor.execute("SET LOCAL search_path = red")
+        with pytest.raises(DatabaseError):
+            cursor.execute("SELECT 1 / 0")
+        with outside():
+            connections["default"].cursor().execute("INSERT INTO item (id) VALUES (1)")
+    assert items() == [[], []]
+
+
+def test_the_error_gives_a_tenants_role_its_grants():
+    def work(tx):
+        insert(tx, 1)
+        tx.connection("orders").execute("SET LOCAL ROLE pg_read_all_stats")
+
+    with pytest.raises(SetupError, match="NOT_ALLOWED") as raised:
+        by_url().run(None, work)
+    sql("orders", grants := raised.value.message.partition("run: ")[2].replace("TO app", "TO pg_read_all_stats"))
+    try:
+        by_url().run(None, work)
+    finally:
+        sql("orders", grants.replace("GRANT", "REVOKE").replace(" TO ", " FROM "))
+    assert items() == [[1], [1]]
