@@ -75,6 +75,11 @@ pub(crate) trait Session: Any + Send {
     /// Whether `prepare` will prepare the branch even without `always`.
     fn will_prepare(&self) -> bool;
 
+    /// Makes `will_prepare` exact, and lets the branch commit without a proof. Not every kind of database can.
+    fn check_as_unprepared(&mut self) -> Option<BoxFuture<'_, Result<(), Error>>> {
+        None
+    }
+
     /// Claims a key, given in hex digits. Returns the id of the transaction that has used it, if there is one.
     fn claim<'a>(&'a mut self, key: &'a str, wait: Duration) -> BoxFuture<'a, Result<Option<String>, Error>>;
 

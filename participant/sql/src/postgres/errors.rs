@@ -65,7 +65,7 @@ pub(super) fn own_failure(database: &str, error: tokio_postgres::Error) -> Error
         ),
         Some("CV001" | "3F000") => Error::other_database(database),
         Some("42501") => Error::Setup(format!(
-            "the pool's role lacks a right in {database}: {message}; grant it USAGE on the schema covenant_agent, and SELECT and INSERT on its tables identity, proof and key"
+            "the application's current role lacks a right in {database}: {message}; with its name for app, run: GRANT USAGE ON SCHEMA covenant_agent TO app; GRANT SELECT ON covenant_agent.identity TO app; GRANT SELECT, INSERT ON covenant_agent.proof, covenant_agent.key TO app"
         )),
         // The hint names the setting in every language.
         Some("53200" | "55000") if hint.contains("max_prepared_transactions") => Error::Setup(format!(

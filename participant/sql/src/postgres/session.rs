@@ -360,6 +360,13 @@ impl Session for PostgresSession {
         self.has_written
     }
 
+    fn check_as_unprepared(&mut self) -> Option<BoxFuture<'_, Result<(), Error>>> {
+        Some(Box::pin(async move {
+            let asked = self.ask_if_written().await;
+            asked.map_err(|error| own_failure(&self.plan.database, error))
+        }))
+    }
+
     fn claim<'a>(&'a mut self, key: &'a str, wait: Duration) -> BoxFuture<'a, Result<Option<String>, Error>> {
         Box::pin(async move {
             let earlier = self.try_claim(key, wait).await;

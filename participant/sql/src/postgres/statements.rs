@@ -58,6 +58,17 @@ pub(super) fn proof_if_written(plan: &Plan) -> Own {
     Own::Query(sql.into(), about(plan, "if written".into()))
 }
 
+/// Gives whether the branch has written. It makes the checks of the proof, and makes a commit as durable as a prepared branch's.
+pub(super) fn has_written(plan: &Plan) -> Own {
+    let sql = "SELECT (covenant_agent.prove('open', $1, 'never') OR pg_current_xact_id_if_assigned() IS NOT NULL \
+        OR EXISTS (SELECT FROM pg_locks l JOIN pg_foreign_table f ON f.ftrelid = l.relation \
+        WHERE l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock'))::text";
+    Own::Query(
+        sql.into(),
+        vec![format!("{:032x}", plan.identity.unwrap_or_default())],
+    )
+}
+
 /// Gives a row if the key was free, and is now this transaction's. It travels behind BEGIN, and so checks that this has run.
 pub(super) fn claim_if_free(plan: &Plan, key: &str) -> Own {
     let sql = format!(

@@ -76,13 +76,22 @@ async fn finish(mut ending: Ending, reply: &Reply) -> Result<Committed, Error> {
     }
     if !ending.has_called && !ending.work.has_participants() && ending.work.events.is_empty() {
         ending.sessions.retain(|session| session.is_used());
-        if ending.sessions.len() <= 1 {
-            if let Some(session) = ending.sessions.pop() {
-                let database = session.plan().database.clone();
-                let result = commit_alone(&shared, session).await;
-                result.inspect_err(|error| settings.note(&database, error))?;
-            }
-            return Ok(Committed::new(id, Vec::new()));
+        let alone = match ending.sessions.len() {
+            0 => return Ok(Committed::new(id, Vec::new())),
+            1 => Ok(ending.sessions.pop()),
+            _ => ending.take_only_writer().await,
+        };
+        if let Some(alone) = alone.transpose() {
+            let result = match alone {
+                Ok(session) => {
+                    let database = session.plan().database.clone();
+                    let result = commit_alone(&shared, session).await;
+                    result.inspect_err(|error| settings.note(&database, error))
+                }
+                Err(error) => Err(shared.explain(error).await),
+            };
+            ending.end_open(result.is_ok()).await;
+            return result.map(|()| Committed::new(id, Vec::new()));
         }
     }
     let error = match request(&mut ending).await {

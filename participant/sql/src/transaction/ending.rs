@@ -132,9 +132,8 @@ impl Ending {
         })
     }
 
-    /// Prepares all branches at once, and returns their connections to the pools. After an error, call `roll_back`.
-    pub(super) async fn prepare(&mut self) -> Result<(), Error> {
-        // An event or an operation may have made the transaction global after its last statement.
+    /// An event or an operation may have made the transaction global after its last statement.
+    async fn replan(&mut self) -> Result<(), Error> {
         for session in self
             .sessions
             .iter_mut()
@@ -143,6 +142,43 @@ impl Ending {
             let database = session.plan().database.clone();
             session.replan(self.shared.plan(&database).await?);
         }
+        Ok(())
+    }
+
+    /// Takes the branch that can commit alone, because any others have only read.
+    pub(super) async fn take_only_writer(&mut self) -> Result<Option<Box<dyn Session>>, Error> {
+        let writers =
+            |all: &[Box<dyn Session>]| Vec::from_iter((0..all.len()).filter(|at| all[*at].will_prepare()));
+        // Only the coordinator knows whether a database has lost an earlier run with the key.
+        if self.shared.state().key.is_some() || writers(&self.sessions).len() > 1 {
+            return Ok(None);
+        }
+        self.replan().await?;
+        let settings = &self.shared.settings;
+        let checks = self.sessions.iter_mut().map(|session| {
+            let (database, check) = (session.plan().database.clone(), session.check_as_unprepared()?);
+            Some(async move {
+                let late = |late| Err(Error::unreachable(&database, late));
+                let checked = timeout(settings.commit_timeout, check).await.unwrap_or_else(late);
+                checked.inspect_err(|error| settings.note(&database, error)).err()
+            })
+        });
+        let Some(checks) = checks.collect::<Option<Vec<_>>>() else {
+            return Ok(None);
+        };
+        match (
+            weightiest(join_all(checks).await.into_iter().flatten()),
+            &writers(&self.sessions)[..],
+        ) {
+            (Some(error), _) => Err(error.at_commit()),
+            (None, [only]) => Ok(Some(self.sessions.remove(*only))),
+            (None, _) => Ok(None),
+        }
+    }
+
+    /// Prepares all branches at once, and returns their connections to the pools. After an error, call `roll_back`.
+    pub(super) async fn prepare(&mut self) -> Result<(), Error> {
+        self.replan().await?;
         // Execute needs a participant, even if there are only events.
         let needs_one = !self.work.events.is_empty()
             && !self.work.has_participants()

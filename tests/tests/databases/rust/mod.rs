@@ -7,6 +7,7 @@ mod nested;
 mod services;
 mod single;
 mod statements;
+mod tenants;
 
 use std::fmt::Debug;
 

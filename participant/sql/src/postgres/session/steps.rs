@@ -34,6 +34,13 @@ impl PostgresSession {
         Ok(true)
     }
 
+    pub(super) async fn ask_if_written(&mut self) -> Result<(), tokio_postgres::Error> {
+        let mut all = self.opening();
+        all.push(statements::has_written(&self.plan));
+        self.has_written = self.own().send(&all).await?.first().and_then(Option::as_deref) != Some("false");
+        Ok(())
+    }
+
     /// The claim comes before the application's statements, so only the cache shows whether those are prepared.
     pub(super) async fn try_claim(
         &mut self,
