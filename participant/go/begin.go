@@ -17,6 +17,7 @@ type innerTx struct {
 	scope *scope
 	// parent is set if it began on another one, as pgx allows.
 	parent     *innerTx
+	seat       *seat
 	database   string
 	savepoint  string
 	isReadOnly bool
@@ -44,7 +45,7 @@ func (o origin) begin(ctx context.Context, in *scope, isolation string, isReadOn
 	if isolation != "" && !slices.Contains(byStrictness, isolation) {
 		return nil, t.fail(newError(ErrMisuse, "BAD_ARGUMENT", "the isolation level is %.50q; give one of %q", isolation, byStrictness))
 	}
-	s, err := in.statement(ctx, o.database, isolation, "")
+	s, err := in.statement(ctx, o.database, use{isolation: isolation, taken: o.seat.taken})
 	if err != nil {
 		return nil, err
 	}
@@ -54,10 +55,11 @@ func (o origin) begin(ctx context.Context, in *scope, isolation string, isReadOn
 		return nil, err.of(t.id)
 	}
 	b.innerCount++
-	inner := &innerTx{scope: in, parent: o.inner, database: o.database, savepoint: "covenant_tx_" + strconv.Itoa(b.innerCount), isReadOnly: isReadOnly, changesBefore: t.changes.Load()}
+	inner := &innerTx{scope: in, parent: o.inner, seat: o.seat, database: o.database, savepoint: "covenant_tx_" + strconv.Itoa(b.innerCount), isReadOnly: isReadOnly, changesBefore: t.changes.Load()}
 	if err := cmp.Or(b.requireIsolation(s.ctx, isolation), b.savepoint(s.ctx, inner.savepoint)); err != nil {
 		return nil, t.fail(b.stepFailed(err))
 	}
+	b.sharing.mark(inner.savepoint, o.seat)
 	b.noteStatement(o.inner, false)
 	b.inners = append(b.inners, inner)
 	t.mu.Lock()
@@ -140,7 +142,7 @@ func (i *innerTx) end(undo bool) *Error {
 		defer t.mu.Unlock()
 		i.scope.openInners--
 	}()
-	s, err := i.scope.statement(context.Background(), i.database, "", "")
+	s, err := i.scope.statement(context.Background(), i.database, use{taken: i.seat.taken})
 	if err != nil {
 		return err
 	}
@@ -152,6 +154,10 @@ func (i *innerTx) end(undo bool) *Error {
 	b.inners = slices.DeleteFunc(b.inners, func(open *innerTx) bool { return open == i })
 	failed := b.session.failure()
 	undo = undo || failed != nil
+	if err := b.settle(s.ctx); err != nil {
+		return t.fail(b.stepFailed(err))
+	}
+	defer b.sharing.endInner(i)
 	if !i.coversOthers {
 		if err := b.endSavepoint(s.ctx, i.savepoint, undo); err != nil {
 			return t.fail(b.stepFailed(err))

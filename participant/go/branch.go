@@ -67,6 +67,7 @@ type branch struct {
 	hasSavepoints, isAnnouncedLate bool
 	inners                         []*innerTx
 	innerCount                     int
+	sharing                        sharing
 
 	// lastError is guarded by the transaction's mu.
 	lastError error
@@ -110,7 +111,7 @@ func (b *branch) identify(ctx context.Context) *Error {
 }
 
 // open begins the branch, with a savepoint for each of the children that are open.
-func (b *branch) open(ctx context.Context, children int) *Error {
+func (b *branch) open(ctx context.Context, children int, u use) *Error {
 	t := b.transaction
 	if err := b.identify(ctx); err != nil {
 		return err
@@ -120,7 +121,8 @@ func (b *branch) open(ctx context.Context, children int) *Error {
 	}
 	for tries := 1; ; tries++ {
 		b.number = newNumber(t.child == "")
-		if err := b.borrow(ctx); err != nil {
+		b.sharing = sharing{first: u.taken}
+		if err := b.borrow(poolContext{ctx, u.taken, b.pool.hookKeys}); err != nil {
 			// A server that is silent, and a pool that is used up, show only as a wait that ends with the deadline.
 			if late := t.interruption(nil); !errors.Is(err, context.Canceled) || late != nil && late.Code == "DEADLINE_EXCEEDED" {
 				b.report(noConnectionCode(err))
@@ -151,21 +153,29 @@ func (b *branch) isolationLevel(ctx context.Context) (string, *Error) {
 }
 
 func (b *branch) savepoint(ctx context.Context, name string) *Error {
+	if err := b.settle(ctx); err != nil {
+		return err
+	}
 	b.hasSavepoints = true
+	b.sharing.mark(name, nil)
+	b.noteEarly("SAVEPOINT " + name)
 	return b.session.savepoint(ctx, name)
 }
 
 func (b *branch) endSavepoint(ctx context.Context, name string, undo bool) *Error {
+	defer delete(b.sharing.marks, name)
+	b.sharing.isPastBegin = true
 	if err := b.session.endSavepoint(ctx, name, undo); err != nil || !undo {
 		return err
 	}
+	b.undoSettings(name)
 	return b.afterRollbackTo(ctx)
 }
 
 // giveBack rolls back what is open and not prepared, and returns or closes the connection.
 func (b *branch) giveBack(ctx context.Context) {
 	if b.session != nil {
-		b.lease.giveBack(ctx, !b.isBroken && b.session.restore(ctx) == nil)
+		b.lease.giveBack(ctx, !b.isBroken && b.session.restore(ctx) == nil && !b.isSpoiled())
 		b.lease, b.session = lease{}, nil
 	}
 }

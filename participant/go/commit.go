@@ -71,13 +71,17 @@ func (t *transaction) commit(ctx context.Context) *Error {
 	if t.isTest {
 		return t.commitInTest()
 	}
-	if len(t.branches) == 1 && len(t.root.work.operations) == 0 && len(t.root.work.events) == 0 && !t.hasCalled {
+	if len(t.root.work.operations) == 0 && len(t.root.work.events) == 0 && !t.hasCalled {
 		graced, cancel := t.graced()
 		defer cancel()
-		if err := t.branches[0].session.commitAlone(graced); err != nil {
-			return t.branches[0].stepFailed(err)
+		if b, err := t.onlyWriter(graced); err != nil {
+			return err
+		} else if b != nil {
+			if err := b.session.commitAlone(graced); err != nil {
+				return b.stepFailed(err)
+			}
+			return nil
 		}
-		return nil
 	}
 	operations, err := t.prepare(t.root.tree.forList())
 	if err != nil || len(operations) == 0 {
@@ -85,6 +89,32 @@ func (t *transaction) commit(ctx context.Context) *Error {
 	}
 	askForEarlyAnswer(operations)
 	return t.execute(ctx, operations)
+}
+
+// onlyWriter returns the branch that can commit alone, because any others have become readers. Only PostgreSQL can tell that.
+func (t *transaction) onlyWriter(ctx context.Context) (*branch, *Error) {
+	if len(t.branches) == 1 {
+		return t.branches[0], nil
+	}
+	writers := func() []*branch {
+		return slices.DeleteFunc(slices.Clone(t.branches), func(b *branch) bool { return !b.hasWritten })
+	}
+	// Only the coordinator knows whether a database has lost an earlier run with the key.
+	if t.key != "" || slices.ContainsFunc(t.branches, func(b *branch) bool { return b.pool.isMySQL }) || len(writers()) > 1 {
+		return nil, nil
+	}
+	for _, b := range t.branches {
+		if err := cmp.Or(b.identify(ctx), b.session.(*postgresSession).checkAsUnprepared(ctx)); err != nil {
+			return nil, b.stepFailed(err)
+		}
+	}
+	if len(writers()) != 1 {
+		return nil, nil
+	}
+	for _, b := range t.branches {
+		b.isReader = !b.hasWritten
+	}
+	return writers()[0], t.interruption(nil)
 }
 
 // hasOnlyEvents says that one of the transaction's own branches must be prepared even if it only read, because Execute needs one.

@@ -109,7 +109,7 @@ func New(config Config) (*Covenant, error) {
 	c := &Covenant{
 		client:      caller,
 		directory:   &directory{client: caller, timeout: timeout, entries: map[string]entry{}},
-		pools:       maps.Clone(config.Databases),
+		pools:       inUse(config.Databases),
 		names:       names,
 		keysIn:      config.KeysIn,
 		labels:      labels,

@@ -119,8 +119,8 @@ func inTransactionAlready(name string) *Error {
 	return newError(ErrSetup, "IN_TRANSACTION", "the connection to %s came with an open transaction; end it before the connection returns to the pool", name)
 }
 
-func notAllowed(name string, cause error) *Error {
-	return newError(ErrSetup, "NOT_ALLOWED", "the application's login lacks a right in %s (%v); `covenant database check` prints the GRANT statements", name, cause).from(cause)
+func notAllowed(name, grants string, cause error) *Error {
+	return newError(ErrSetup, "NOT_ALLOWED", "the application's current role lacks a right in %s (%v); with its name for app, run: %s", name, cause, grants).from(cause)
 }
 
 func unreachable(name string, cause error) *Error {

@@ -464,7 +464,7 @@ func (m *mysqlSession) explainOwn(err error) *Error {
 	case myNoTable, myNoSchema:
 		return wrongDatabase(m.name)
 	case 1044, 1142, 1143:
-		return notAllowed(m.name, err)
+		return notAllowed(m.name, "GRANT SELECT ON covenant_identity TO app; GRANT INSERT ON covenant_proof TO app; GRANT SELECT, INSERT ON covenant_key TO app; GRANT SELECT, INSERT, DELETE ON covenant_session TO app", err)
 	}
 	return cmp.Or(explainMySQL(m.name, err), newError(ErrAborted, "DATABASE_ERROR", "%s: %v", m.name, err).from(err))
 }

@@ -24,7 +24,10 @@ func (db PgxDB) BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, err
 	case in != nil && (options.BeginQuery != "" || options.CommitQuery != ""):
 		return nil, refuseBegin(in, db.origin.database)
 	case in != nil:
-		tx.origin.inner, err = db.origin.begin(ctx, in, strings.ToUpper(string(options.IsoLevel)), options.AccessMode == pgx.ReadOnly)
+		if tx.origin.seat == nil {
+			tx.origin.seat = &seat{taken: ctx}
+		}
+		tx.origin.inner, err = tx.origin.begin(ctx, in, strings.ToUpper(string(options.IsoLevel)), options.AccessMode == pgx.ReadOnly)
 	case db.real != nil:
 		tx.real, err = db.real.Begin(ctx)
 	default:
@@ -58,7 +61,7 @@ func (tx *pgxTx) Commit(ctx context.Context) error {
 	if tx.hasEnded {
 		return pgx.ErrTxClosed
 	}
-	tx.hasEnded = true
+	defer tx.leave()
 	return tx.origin.inner.commit()
 }
 
@@ -69,9 +72,15 @@ func (tx *pgxTx) Rollback(ctx context.Context) error {
 	if tx.hasEnded {
 		return pgx.ErrTxClosed
 	}
-	tx.hasEnded = true
+	defer tx.leave()
 	tx.origin.inner.rollBack()
 	return nil
+}
+
+func (tx *pgxTx) leave() {
+	if tx.hasEnded = true; tx.origin.inner.parent == nil {
+		tx.origin.seat.isLeft.Store(true)
+	}
 }
 
 func (tx *pgxTx) Prepare(ctx context.Context, name, query string) (description *pgconn.StatementDescription, err error) {

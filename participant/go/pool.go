@@ -23,6 +23,18 @@ type Pool struct {
 	isStrict bool
 	// losesStatements is set once a statement that the library has prepared in PostgreSQL was gone, or on another session.
 	losesStatements *atomic.Bool
+	variables       *variables
+	hookKeys        *hookKeys
+}
+
+// inUse gives each pool a place for what a Covenant learns about it.
+func inUse(given map[string]Pool) map[string]Pool {
+	pools := map[string]Pool{}
+	for name, pool := range given {
+		pool.variables, pool.hookKeys = new(variables), new(hookKeys)
+		pools[name] = pool
+	}
+	return pools
 }
 
 // Postgres is a pool of database/sql with the driver github.com/jackc/pgx/v5/stdlib or github.com/lib/pq.

@@ -336,7 +336,7 @@ func (p *postgresSession) explainOwn(err error) *Error {
 		lost.isWorthANewRun = true
 		return lost
 	case said.Code == pgNoRight:
-		return notAllowed(p.name, err)
+		return notAllowed(p.name, "GRANT USAGE ON SCHEMA covenant_agent TO app; GRANT SELECT ON covenant_agent.identity TO app; GRANT SELECT, INSERT ON covenant_agent.proof, covenant_agent.key TO app", err)
 	case said.Code == pgWrongState && isFromPrepare:
 		return newError(ErrSetup, "PREPARE_DISABLED", "max_prepared_transactions is 0 in %s; raise it, and restart the server", p.name)
 	case said.Code == pgOutOfMemory && isFromPrepare:

@@ -28,6 +28,8 @@ type origin struct {
 	isPgx    bool
 	// inner is set if the application called Begin inside a transaction.
 	inner *innerTx
+	// seat is nil for a statement on a pool of pgx.
+	seat *seat
 	// tie describes what holds the statements to a connection outside every transaction, if anything does.
 	tie string
 	// isOutside says that the application called Begin with [Outside].

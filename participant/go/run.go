@@ -238,7 +238,7 @@ func (t *transaction) claimKey() *Error {
 
 func (t *transaction) claimInDatabase() (earlier string, _ *Error) {
 	t.isClaiming = true
-	s, err := t.root.statement(t.ctx, t.covenant.keysIn, "", "SELECT")
+	s, err := t.root.statement(t.ctx, t.covenant.keysIn, use{next: "SELECT", taken: t.ctx})
 	if t.isClaiming = false; err != nil {
 		return "", err
 	}

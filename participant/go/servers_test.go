@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/json"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -138,4 +139,22 @@ func TestAClientFollowsTheOwnerOfACluster(t *testing.T) {
 	for _, c := range []*client.Client{listed, told} {
 		equal(t, must(c.Abort(ctx, "U", created)).GetOutcome(), covenantv1.Outcome_OUTCOME_ABORTED)
 	}
+}
+
+func TestTheOnlyWriterCommitsAloneAndSoMayNotify(t *testing.T) {
+	url := env(t, "ORDERS_URL")
+	_, address := startCovenant(t, t.TempDir(), "serve --init --data-dir=c1 --listen=127.0.0.1:0 --database=jobs="+url+" --database=prices="+url)
+	pool := Pgx(openPgx(t, url))
+	s := newShop(t, func(c *Config) {
+		c.Coordinator, c.KeysIn, c.Databases = "http://"+address, "jobs", map[string]Pool{"jobs": pool, "prices": pool}
+	})
+	queue := func(key, inPrices string) error {
+		return s.run(key, func(ctx context.Context) error {
+			return errors.Join(s.exec(ctx, "prices", inPrices), s.exec(ctx, "jobs", "NOTIFY job; INSERT INTO go_item VALUES (1, 0)"))
+		})
+	}
+	isKind(t, queue("", "SELECT 1; INSERT INTO go_item VALUES (2, 0)"), ErrAborted, "NOTIFY")
+	isKind(t, queue("a job", "SELECT 1"), ErrAborted, "NOTIFY")
+	succeed(t, queue("", "SELECT * FROM go_item"))
+	equal(t, s.items(), "[1] []")
 }

@@ -35,11 +35,12 @@ type connector struct {
 	handle *sql.DB
 }
 
-func (c *connector) Connect(context.Context) (driver.Conn, error) { return c.Open("") }
-func (c *connector) Driver() driver.Driver                        { return c }
+func (c *connector) Open(string) (driver.Conn, error) { return c.Connect(context.Background()) }
+func (c *connector) Driver() driver.Driver            { return c }
 
-func (c *connector) Open(string) (driver.Conn, error) {
-	return &proxy{origin: c.origin, handle: c.handle}, nil
+func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
+	p := &proxy{origin: c.origin, handle: c.handle}
+	return p, p.ResetSession(ctx)
 }
 
 // Close follows the Close of the handle, and lets [Covenant.DB] make a new one.
@@ -58,6 +59,14 @@ type proxy struct {
 	handle *sql.DB
 	conn   *sql.Conn
 	tx     *sql.Tx
+	// chosen are the statements by which a Conn has changed its settings for good, on the connection of chosenIn.
+	chosen   []choice
+	chosenIn *transaction
+}
+
+type choice struct {
+	query string
+	args  []any
 }
 
 // A querier is a real connection or transaction.
@@ -72,12 +81,25 @@ func (p *proxy) IsValid() bool {
 	return p.Close() == nil
 }
 
+// ResetSession is how it says that the application takes the connection again.
+func (p *proxy) ResetSession(ctx context.Context) error {
+	p.seat = &seat{taken: ctx}
+	return nil
+}
+
 func (p *proxy) Close() error {
+	p.seat.isLeft.Store(true)
+	// An idle proxy must not keep the values of a request.
+	p.seat, p.chosen, p.chosenIn = &seat{taken: context.Background()}, nil, nil
+	p.giveBack()
+	return nil
+}
+
+func (p *proxy) giveBack() {
 	if p.conn != nil {
 		_ = p.conn.Close() // It fails only if the connection is closed already.
 	}
 	p.conn, p.tie = nil, ""
-	return nil
 }
 
 // CheckNamedValue leaves every argument to the real driver.
@@ -90,7 +112,24 @@ func (p *proxy) route(ctx context.Context) (*scope, error) {
 		pool.SetMaxOpenConns(most)
 		p.handle.SetMaxOpenConns(0)
 	}
-	return p.origin.route(ctx)
+	in, err := p.origin.route(ctx)
+	if err == nil && len(p.chosen) > 0 && (in == nil || in.transaction != p.chosenIn) {
+		err = p.chooseAgain(ctx)
+	}
+	return in, err
+}
+
+// chooseAgain gives a Conn its settings on the connection that follows that of a block.
+func (p *proxy) chooseAgain(ctx context.Context) error {
+	chosen, in := p.chosen, p.chosenIn
+	p.chosen = nil
+	for _, one := range chosen {
+		if _, err := p.exec(ctx, one.query, one.args); err != nil {
+			p.chosen, p.chosenIn = chosen, in
+			return err
+		}
+	}
+	return nil
 }
 
 // useConn calls the real connection. Like database/sql, it tries others while the pool hands out ones that are dead.
@@ -100,7 +139,7 @@ func (p *proxy) useConn(ctx context.Context, use func() error) (err error) {
 	}
 	pool := p.pool().sql
 	for tries := pool.Stats().Idle; ; tries-- {
-		if p.conn, err = pool.Conn(ctx); err == ctx.Err() && err != nil {
+		if p.conn, err = pool.Conn(poolContext{ctx, p.seat.taken, p.pool().hookKeys}); err == ctx.Err() && err != nil {
 			return err
 		} else if err != nil {
 			return noConnection(p.database, err)
@@ -108,7 +147,7 @@ func (p *proxy) useConn(ctx context.Context, use func() error) (err error) {
 		if err = use(); tries == 0 || !errors.Is(err, driver.ErrBadConn) {
 			return err
 		}
-		_ = p.Close() // It has no error.
+		p.giveBack()
 	}
 }
 
@@ -120,17 +159,21 @@ func (p *proxy) Ping(ctx context.Context) error {
 }
 
 // send runs one statement where it belongs. The statement ends with the call, unless that gives its runner something to close.
-func (p *proxy) send(ctx context.Context, query string, how traits, call func(context.Context, querier, runner) (isDone bool, err error)) error {
+func (p *proxy) send(ctx context.Context, query string, args []any, call func(context.Context, querier, runner) (isDone bool, err error)) error {
 	in, err := p.route(ctx)
 	if err != nil {
 		return err
 	}
 	if in != nil {
-		s, err := p.start(ctx, in, how, query)
+		s, err := p.start(ctx, in, traitsOf(args), query)
 		if err != nil {
 			return err
 		}
-		return s.run(func() (bool, error) { return call(s.ctx, s.branch.lease.sql, s) })
+		err = s.run(func() (bool, error) { return call(s.ctx, s.branch.lease.sql, s) })
+		if err == nil && p.inner == nil && s.kind == setsLastingly && onlySets(query) {
+			p.chosen, p.chosenIn = append(p.chosen, choice{query, args}), in.transaction
+		}
+		return err
 	}
 	p.warnIfStray(ctx, query)
 	return p.useConn(ctx, func() error {
@@ -207,9 +250,12 @@ func arguments(values []driver.NamedValue) []any {
 }
 
 func (p *proxy) ExecContext(ctx context.Context, query string, values []driver.NamedValue) (driver.Result, error) {
+	return p.exec(ctx, query, arguments(values))
+}
+
+func (p *proxy) exec(ctx context.Context, query string, args []any) (driver.Result, error) {
 	var kept proxyResult
-	args := arguments(values)
-	err := p.send(ctx, query, traitsOf(args), func(ctx context.Context, on querier, _ runner) (bool, error) {
+	err := p.send(ctx, query, args, func(ctx context.Context, on querier, _ runner) (bool, error) {
 		return true, kept.keep(on.ExecContext(ctx, query, args...))
 	})
 	return kept, err
@@ -217,7 +263,7 @@ func (p *proxy) ExecContext(ctx context.Context, query string, values []driver.N
 
 func (p *proxy) QueryContext(ctx context.Context, query string, values []driver.NamedValue) (driver.Rows, error) {
 	r, args := &proxyRows{}, arguments(values)
-	if err := p.send(ctx, query, traitsOf(args), func(ctx context.Context, on querier, statement runner) (_ bool, err error) {
+	if err := p.send(ctx, query, args, func(ctx context.Context, on querier, statement runner) (_ bool, err error) {
 		if r.rows, err = on.QueryContext(ctx, query, args...); err != nil {
 			return true, err
 		}
@@ -242,7 +288,7 @@ func (p *proxy) PrepareContext(ctx context.Context, query string) (driver.Stmt, 
 	}
 	copying := &copyStmt{proxyStmt: text}
 	// The context is meant only for the preparation, but the statement lasts until its last row.
-	return copying, p.send(context.WithoutCancel(ctx), query, traits{}, func(ctx context.Context, on querier, statement runner) (_ bool, err error) {
+	return copying, p.send(context.WithoutCancel(ctx), query, nil, func(ctx context.Context, on querier, statement runner) (_ bool, err error) {
 		if copying.real, err = on.PrepareContext(ctx, query); err == nil {
 			copying.statement = statement
 			statement.keepOpen(copying.real.Close)

@@ -24,6 +24,7 @@ type statement struct {
 	scope  *scope
 	branch *branch
 	query  string
+	kind   settingKind
 	// ctx ends with the application's context, and with the transaction's.
 	ctx    context.Context
 	cancel func()
@@ -41,7 +42,12 @@ func (o origin) start(ctx context.Context, in *scope, how traits, queries ...str
 	if !o.pool().isMySQL && (how.isOpaque || slices.ContainsFunc(queries, isHardToRead)) {
 		next = unreadable
 	}
-	s, err := in.statement(ctx, o.database, "", next)
+	if o.seat == nil {
+		o.seat = &seat{taken: ctx}
+		o.seat.isLeft.Store(true)
+	}
+	kind := o.pool().learn(text)
+	s, err := in.statement(ctx, o.database, use{next: next, taken: o.seat.taken})
 	if err != nil {
 		return nil, err
 	}
@@ -50,18 +56,31 @@ func (o origin) start(ctx context.Context, in *scope, how traits, queries ...str
 	for _, query := range queries {
 		err = cmp.Or(err, o.inner.admit(b, query), b.session.admit(s.ctx, query))
 	}
+	if err == nil {
+		if err = b.sit(s.ctx, o, text, kind); err != nil {
+			err = b.stepFailed(err)
+		}
+	}
 	if err != nil {
 		defer s.leave()
 		return nil, in.transaction.fail(err)
 	}
-	s.query, b.isCached = text, how.isCached
+	s.query, s.kind, b.isCached = text, kind, how.isCached
 	b.noteStatement(o.inner, len(queries) != 1 || !looksLikeARead(s.query))
 	return s, nil
 }
 
-// statement waits for the turn on a database's branch, which is opened at its first use, with that isolation level.
-// next is the text that the caller will send, unless that is only a savepoint of the library.
-func (s *scope) statement(ctx context.Context, database, isolation, next string) (*statement, *Error) {
+// A use says what a branch is wanted for. The first one decides how it is opened.
+type use struct {
+	isolation string
+	// next is the text that the caller will send, unless that is only a savepoint of the library.
+	next string
+	// taken is the context for the pool's hooks.
+	taken context.Context
+}
+
+// statement waits for the turn on a database's branch, which is opened at its first use.
+func (s *scope) statement(ctx context.Context, database string, u use) (*statement, *Error) {
 	t, one := s.transaction, &statement{scope: s}
 	var unsent *Error
 	isAmongSeveral := false
@@ -105,23 +124,23 @@ func (s *scope) statement(ctx context.Context, database, isolation, next string)
 		defer one.cancel()
 		return nil, t.fail(one.branch.stepFailed(err))
 	}
-	if err := one.makeReady(isolation, next); err != nil {
+	if err := one.makeReady(u); err != nil {
 		one.leave()
 		return nil, err
 	}
 	return one, nil
 }
 
-func (s *statement) makeReady(isolation, next string) *Error {
+func (s *statement) makeReady(u use) *Error {
 	b, t := s.branch, s.branch.transaction
 	err := t.goesOn()
 	if err != nil {
 		return err
 	}
-	b.expect(next)
+	b.expect(u.next)
 	if b.session == nil {
-		b.level = isolation
-		err = b.open(s.ctx, s.scope.depth)
+		b.level = u.isolation
+		err = b.open(s.ctx, s.scope.depth, u)
 	}
 	if err == nil {
 		err = b.announce(s.ctx)
