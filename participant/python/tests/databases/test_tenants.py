@@ -9,7 +9,7 @@ from sqlalchemy import MetaData, Table, column, create_engine, event, select, te
 from sqlalchemy.ext.asyncio import async_sessionmaker
 from sqlalchemy.orm import Session, sessionmaker
 
-from covenant_sql import AsyncCovenant, Covenant, Misuse, SetupError, outside
+from covenant_sql import Aborted, AsyncCovenant, Covenant, Misuse, SetupError, outside
 from covenant_sql._core.settings import Server
 from covenant_sql.sqlalchemy import manage, transaction_of
 
@@ -161,3 +161,52 @@ def test_the_error_gives_a_tenants_role_its_grants():
     finally:
         sql("orders", grants.replace("GRANT", "REVOKE").replace(" TO ", " FROM "))
     assert items() == [[1], [1]]
+
+
+def test_a_session_may_still_choose_its_level_and_lock_before_its_snapshot():
+    early = ["SET LOCAL lock_timeout = 9000", "SET LOCAL search_path = public", "SET shop.owner = 'red'"]
+    with application() as app, app.covenant.transaction(timeout=60), Session(app.engines["orders"]) as session:
+        for statement in [*early, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"]:
+            session.execute(text(statement))
+        sql("orders", "INSERT INTO item (id) VALUES (1)")
+        session.execute(text("LOCK TABLE item"))
+        assert session.scalar(text("SELECT current_setting('shop.owner') FROM item")) == "red"
+
+
+@pytest.mark.parametrize("end", ["no commit", "refused reset"])
+def test_a_block_leaves_no_tenant_in_the_pool(end):
+    with application() as app:
+        with suppress(Aborted), app.covenant.transaction(), Session(app.engines["orders"]) as session:
+            session.execute(text("SET search_path = red"))
+            if end == "refused reset":
+                session.commit()
+                session.execute(text("INSERT INTO public.item (id) VALUES (1)"))
+                session.rollback()
+                session.execute(text("RESET search_path"))
+        with Session(app.engines["orders"]) as session:
+            assert session.scalar(text("SELECT current_schema")) == "public"
+
+
+def test_listeners_that_choose_no_tenant_do_no_harm():
+    with application() as app, app.covenant.transaction(), Session(engine := app.engines["orders"]) as session:
+        seen, first = set(), ["SET TRANSACTION DEFERRABLE; SELECT 1", "CREATE TEMP TABLE scratch () ON COMMIT DROP"]
+        event.listen(engine, "checkout", lambda connection, *_: seen.add(connection))
+        event.listen(session, "after_begin", lambda _, __, on: [on.exec_driver_sql(one) for one in first])
+        session.execute(text("SET search_path = red"))
+        for _ in range(3):
+            session.commit()
+            assert session.scalar(text("SHOW search_path")) == "red"
+        assert len(seen) == 2
+
+
+def test_outside_may_choose_another_tenant():
+    def ask(statement, *values):
+        return connections["default"].cursor().execute(statement, values).fetchone()[0]
+
+    with transaction.atomic():
+        ask("SELECT set_config(%s, %s, true)", "shop.owner", "red")
+        with outside():
+            with transaction.atomic():
+                ask("SELECT set_config(%s, %s, true)", "shop.owner", "blue")
+                assert ask("SHOW shop.owner") == "blue"
+            assert ask("SHOW shop.owner") == "red"

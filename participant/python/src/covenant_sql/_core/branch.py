@@ -232,6 +232,10 @@ class Branch(ABC):
         """Whether the server would answer a query now."""
         return not isinstance(self.driver, PostgresDriver) or self.driver.status() is Status.IN_TRANSACTION
 
+    def reads_freely(self) -> bool:
+        """Whether `read_settings` would leave the snapshot as it is."""
+        return True
+
     async def run_own(self, sql: str) -> Answer:
         """Runs a statement that does not count as the application's."""
         return await self.driver.run(sql)

@@ -30,6 +30,7 @@ _AT_SAVEPOINTS = ("SAVEPOINT", "RELEASE", "ROLLBACK")
 _ABOUT_SETTINGS = re.compile("ROLLBACK|SAVEPOINT|RESET", re.IGNORECASE)
 _ROLLBACK = re.compile(r"\bROLLBACK\b", re.IGNORECASE)
 _SAVEPOINT = re.compile(r"\bSAVEPOINT\b", re.IGNORECASE)
+_REPEATABLE = re.compile(r"(?:\s*(?:SET|RESET|SHOW|SAVEPOINT)\s[^;%]*(?:;|\Z))+\s*", re.IGNORECASE)
 _RESET_ALL = re.compile(r"\bRESET\s+ALL\b", re.IGNORECASE)
 _NAME = f"CASE WHEN {_IS_OURS} THEN set_config('covenant.branch', %s, true) ELSE %s END"
 """Gives a branch with the mark its name, which `prove` then checks."""
@@ -89,6 +90,8 @@ class PostgresBranch(Branch):
     _is_mark_late = False
     """Such a rollback may undo the mark. Any other is never set again, because that would hide the transaction's end."""
     has_snapshot = False
+    _early: tuple[str, ...] | None = ()
+    """All statements so far, if they have left nothing that a new begin could not repeat."""
     is_blank = True
     answer: Commit | BaseException | None = None
     """What has come of a COMMIT that was sent before the transaction became a branch."""
@@ -130,6 +133,7 @@ class PostgresBranch(Branch):
             text = "" if query is None else self.driver.text_of(query)
             word = first_word(text)
             self.has_snapshot = word in QUERIES
+            self._early = (*self._early, text) if self._early is not None and _REPEATABLE.fullmatch(text) else None
             self.is_blank &= word in _AT_SAVEPOINTS and ";" not in text
 
     def expose(self) -> None:
@@ -137,7 +141,7 @@ class PostgresBranch(Branch):
         self._is_exposed = self.is_touched = True
 
     def saw_savepoint(self) -> None:
-        self._has_savepoint = self.is_touched = True
+        self._has_savepoint, self.is_touched, self._early = True, True, None
 
     async def check_late_mark(self) -> None:
         if self._is_mark_late:
@@ -202,16 +206,22 @@ class PostgresBranch(Branch):
         self.expect("SELECT")
         await self.catch_up()
 
+    def reads_freely(self) -> bool:
+        return self.has_snapshot or self._early is not None
+
     async def read_settings(self, server: Server) -> Settings:
         found = await super().read_settings(server)
-        if self.is_blank and not self.is_touched:
-            # The application may still choose its isolation level, which the snapshot would rule out.
-            with self._own():
-                await self.driver.run("ROLLBACK AND CHAIN")
-                if self.notifications:
-                    await self.notifications.trace()
-        else:
+        if self.has_snapshot or self._early is None:
             self.expect("SELECT")
+            return found
+        # The application may still choose its level or lock a table, so the transaction begins again without a snapshot.
+        with self._own():
+            await self.driver.run("ROLLBACK AND CHAIN")
+            if self.notifications:
+                await self.notifications.trace()
+            for text in self._early:
+                await self.driver.run(text)
+        self._has_mark, self._announced = False, (False, False)
         return found
 
     async def write_settings(self, server: Server, settings: Settings, is_local: bool = True) -> None:

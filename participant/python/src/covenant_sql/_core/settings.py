@@ -65,6 +65,11 @@ _POSTGRES_CATALOG = (
     ") s (text)"
 )
 """2077 and 3294 are the fixed ids of current_setting, and the ids of an application's own objects begin at 16384."""
+_POSTGRES_SETTERS = (
+    "SELECT DISTINCT lower(proname), prosrc ~* '[[:<:]]SET +LOCAL|, *true *[)]' AND prosrc !~* ', *false *[)]' FROM pg_proc "
+    "WHERE oid >= 16384 AND prosrc ~* 'set_config|[[:<:]]SET +(LOCAL|SESSION|ROLE|SCHEMA|search_path|[a-z_]+[.])'"
+)
+"""The functions that change settings, and whether they do so locally."""
 _POSTGRES_SETTINGS = (
     "SELECT name, setting FROM pg_settings WHERE source IN ('session', 'client') "
     f"AND name !~ '^(transaction_.*|trace_notify|client_min_messages|{_NOT_COMPARED})$|[.]' "
@@ -84,7 +89,7 @@ _MYSQL_SETTINGS = {
 
 
 class Effect(IntEnum):
-    """What a statement may do to the settings. `HIDDEN` is a function's change, of which nobody knows how long it lasts."""
+    """What a statement may do to the settings. `HIDDEN` is that of a function."""
 
     NONE, HIDDEN, LOCAL, LASTING = range(4)
 
@@ -149,6 +154,21 @@ class Server:
         self.is_mysql = is_mysql
         self.variables: frozenset[str] = frozenset()
         self._catalog_at = -math.inf
+        self.setters: dict[str, bool] = {}
+
+    def _knows_catalog(self) -> bool:
+        return time.monotonic() <= self._catalog_at + CATALOG_S
+
+    def is_local(self, effect: Effect, text: str) -> bool:
+        """Whether a statement's change ends with its transaction. Unless it names a function, all must agree on that."""
+        if effect is not Effect.HIDDEN:
+            return effect is Effect.LOCAL
+        named = {self.setters[word] for word in re.findall(r"\w+", text.lower()) if word in self.setters}
+        return (named or set(self.setters.values())) == {True}
+
+    def must_not_ask(self, text: str) -> bool:
+        """Whether a reading would change the result of the statement that follows it."""
+        return self.is_mysql and bool(_ABOUT_LAST_STATEMENT.search(text))
 
     def _add(self, names: Iterable[str]) -> None:
         new = {name for name in map(str.lower, names) if not name.startswith(("covenant.", "@covenant_"))} - self.variables
@@ -168,6 +188,8 @@ class Server:
                 self._add(one for one in given[::step] if isinstance(one, str) and re.fullmatch(_DOTTED, one.lower()))
             if effect is Effect.HIDDEN:
                 return _effect_of(one for one in given if isinstance(one, bool))
+        if effect is Effect.HIDDEN and not (has_function or self.setters) and self._knows_catalog():
+            return Effect.NONE if first_word(text) in ("SELECT", "CALL") else effect
         return effect
 
     def is_complete(self, settings: Settings) -> bool:
@@ -176,9 +198,11 @@ class Server:
 
     async def read(self, run: Run) -> Settings:
         """The settings of a connection. In PostgreSQL this takes the snapshot of an open transaction."""
-        if time.monotonic() > self._catalog_at + CATALOG_S:
+        if not self._knows_catalog():
             texts = [as_text(row[0]) for row in (await run(_MYSQL_CATALOG if self.is_mysql else _POSTGRES_CATALOG)).rows]
             self._add([name for text in texts for name in _scan(text, True)[1]] if self.is_mysql else texts)
+            rows = () if self.is_mysql else (await run(_POSTGRES_SETTERS)).rows
+            self.setters = {as_text(name): bool(is_local) for name, is_local in rows}
             self._catalog_at = time.monotonic()
         names = sorted(self.variables)
         if not self.is_mysql:

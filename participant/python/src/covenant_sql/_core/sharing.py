@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from dataclasses import dataclass, field
+from collections.abc import Container
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from .branch import Branch
+from .postgres import QUERIES
 from .scope import Scope
 from .settings import Effect, Server, Settings, add_variables, difference, set_by
 from .statements import first_word
@@ -40,6 +42,9 @@ class Seat:
         self.savepoints: dict[str, int] = {}
         self.has_called = False
         """It has run a function that may have changed a setting."""
+        self.is_held = False
+        """The application keeps its connection after a commit."""
+        self.is_reset_refused = False
         self.has_worked = False
         """It has run a statement that sets nothing, since its last `commit()` or `rollback()`."""
         self.is_due = False
@@ -61,9 +66,9 @@ class Seat:
         """The settings that its functions have changed."""
         return {name for one in self.changes if one.effect is Effect.HIDDEN for name in one.values}
 
-    def end(self, keep: bool) -> None:
+    def end(self, keep: bool, server: Server) -> None:
         """Follows its `commit()` or `rollback()`, which the server does not see."""
-        kept = [one for one in self.changes if one.is_committed or (keep and one.effect is not Effect.LOCAL)]
+        kept = [one for one in self.changes if one.is_committed or (keep and not server.is_local(one.effect, one.text))]
         self.is_due |= len(kept) < len(self.changes) or self.origin is not self._later_origin
         self.origin = self._later_origin
         self.changes, self.savepoints, self.has_worked = kept, {}, False
@@ -94,6 +99,9 @@ class Sharing:
         """The first reading."""
         self.is_base_changed = False
         """A function ran before it."""
+        self._first: Seat | None = None
+        self._first_call = ""
+        self.has_first_left = self.is_exposed = False
         self.left = Seat()
         """What lasts on the connection that would have returned to the pool last."""
         self.spoiled: dict[Effect, set[str]] = defaultdict(set)
@@ -105,15 +113,22 @@ class Sharing:
         """The last statement's change, whose values have not been read."""
         self._is_stale = self._has_handle_undone = False
 
-    def seat_from_pool(self) -> Seat:
-        """A seat that gets what earlier ones have left, as the next user of a pool's connection does."""
-        seat = Seat()
-        seat.changes = list(self.left.changes)
+    def seat_from_pool(self, origin: Settings | None = None, hooked: Container[str] = ()) -> Seat:
+        """A seat that gets what the last one has left, as the next user of a connection does, unless a hook has set it."""
+        seat = Seat(origin)
+        for one in self.left.changes:
+            values = {name: value for name, value in one.values.items() if name not in hooked}
+            seat.changes.append(replace(one, values=values) if hooked else one)
         return seat
+
+    def has_foreign_base(self) -> bool:
+        """Whether a function may have put something into the first reading that the pool's next user would not get."""
+        has_ended = self._server.is_local(Effect.HIDDEN, self._first_call) and not self.is_exposed
+        return self.is_base_changed and (has_ended or not self.has_first_left)
 
     def leave(self, seat: Seat) -> None:
         """Its connection would be back in the pool. Its last change may not have been read yet."""
-        self.left.changes = [one for one in seat.changes if one.effect is Effect.LASTING]
+        self.left.changes, self.has_first_left = list(seat.changes), self.has_first_left or seat is self._first
 
     def _add_change(self, seat: Seat, effect: Effect, is_set_up: bool = False) -> _Change:
         # MySQL's rollback undoes no setting.
@@ -144,6 +159,15 @@ class Sharing:
             self.current.is_due = True
         self._actual, self._is_stale, self._has_handle_undone = now, False, False
 
+    async def read_late(self) -> None:
+        """The first reading, when a second seat has come. Any statement of the first may have called a function."""
+        await self.read()
+        self.is_base_changed |= bool(self._server.setters) and self.current not in (None, self.handle)
+
+    def has_failed(self) -> bool:
+        """Whether the transaction refuses all statements."""
+        return bool(self._branch.state.failure)
+
     def _wanted(self, seat: Seat) -> Settings:
         assert self.base is not None
         if seat is self.handle and self.current:
@@ -165,7 +189,7 @@ class Sharing:
                 await self._branch.write_settings(self._server, wrong)
                 self._actual, self.is_varied = self._actual | wrong, True
         self.is_shared |= is_other
-        self.current, seat.is_due = seat, False
+        self.current, self._first, seat.is_due = seat, self._first or seat, False
 
     async def before(self, text: str, seat: Seat | None = None, values: Any = None, is_set_up: bool = False) -> None:
         """Comes before a statement. `is_set_up` says that a listener sends it, which no child's abort would run again."""
@@ -177,11 +201,13 @@ class Sharing:
             if not self.current:
                 return
             seat = self.current
-        if self._branch.can_ask():
+        if self._branch.can_ask() and not (self.current is seat and self._server.must_not_ask(text)):
+            if not self._branch.has_snapshot and first_word(text) in QUERIES:
+                self._branch.expect(text)
             seat.has_called, seat.has_worked = seat.has_called or effect is Effect.HIDDEN, seat.has_worked or not effect
-            is_watched = self.base is not None or is_set_up or (is_handle and self._has_hooks)
+            is_watched = self.base is not None or is_set_up or seat.is_held or (is_handle and self._has_hooks)
             if effect is Effect.HIDDEN and not is_watched and self.current in (None, seat) and not seat.origin:
-                self.is_base_changed, effect = not is_handle, Effect.NONE
+                self.is_base_changed, self._first_call, effect = not is_handle, self._first_call or text, Effect.NONE
             must_read = bool(effect and self.base is None) or bool(found and self.is_varied)
             await self.sit(seat, must_read or not self._can_put_off(text, effect))
             if effect:
@@ -202,12 +228,9 @@ class Sharing:
 
     def has_unread(self) -> bool:
         """Whether `read` should follow the statement that has just run."""
-        return (
-            bool(self._pending)
-            and self._branch.has_snapshot
-            and self._branch.can_ask()
-            and not self._branch.driver.is_busy()
-        )
+        if not (self._pending and self._branch.can_ask()) or self._branch.driver.is_busy():
+            return False
+        return self._branch.has_snapshot or (self._pending.effect is Effect.LASTING and self._branch.reads_freely())
 
     async def settle(self) -> None:
         """Comes before a child's savepoint and before a rollback."""

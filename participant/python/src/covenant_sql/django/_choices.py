@@ -35,7 +35,16 @@ class Choices:
         before = _read(wrapper)
         yield
         after = difference(before, now := _read(wrapper)) | set_by(sql, now)
-        self.changes.append(_Change(wrapper, effect is Effect.LOCAL, wrapper.branch.state.innermost, before, after))
+        is_local = wrapper.covenant_server.is_local(effect, sql)
+        # What a function has set for an unknown time must not be made to last.
+        if after and (is_local or effect is Effect.LASTING):
+            self.changes.append(_Change(wrapper, is_local, wrapper.branch.state.innermost, before, after))
+
+    def forget(self, wrapper: Any) -> None:
+        """A failed block refuses the application's own reset too, so what that was meant to end must not outlast it."""
+        for change in self.changes:
+            if change.wrapper is wrapper and not change.is_local:
+                change.after.clear()
 
     def _since(self, count: int) -> list[_Change]:
         return [one for one in self.changes[count:] if one.after and not one.scope.is_dropped()]

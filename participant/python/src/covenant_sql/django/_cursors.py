@@ -32,7 +32,7 @@ from ..errors import Aborted, Misuse, SetupError, marked, reason_of
 from . import _caches
 from ._iterators import is_named, set_hold
 from ._leases import AliasSource, refuse_if_bound
-from ._outside import other_connections
+from ._outside import ABOUT_TENANTS, other_connections
 from ._settings import follow_test_runner, transaction_for_block
 from ._span import Span, django_errors, slot_here
 
@@ -114,14 +114,24 @@ def _statement(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **name
     if not span:
         with _as_original(wrapper, sql, effect):
             return send(cursor, *arguments, **named)
-    wrapper.validate_no_broken_transaction()
+    try:
+        wrapper.validate_no_broken_transaction()
+    except DjangoError:
+        _refused(span, wrapper, effect)
+        raise
     try:
         return _in_span(span, cursor, sql, effect, lambda on: send(on, *arguments, **named))
     except DjangoError as error:
+        _refused(span, wrapper, effect)
         span.marks.has_spared |= not span.has_block(wrapper.alias)
         if span.core.state.follows_part:
             marked(error, reason_of(error), "partial")
         raise
+
+
+def _refused(span: Span, wrapper: Any, effect: Effect) -> None:
+    if effect is Effect.LASTING and not wrapper.is_making_cursor:
+        span.choices.forget(wrapper)
 
 
 def _effect_of(wrapper: Any, sql: object, values: object) -> Effect:
@@ -131,7 +141,7 @@ def _effect_of(wrapper: Any, sql: object, values: object) -> Effect:
     text = sql.as_string(wrapper.connection) if hasattr(sql, "as_string") else sql
     effect: Effect = wrapper.covenant_server.learn(text, values) if isinstance(text, str) else Effect.HIDDEN
     # A backend repeats its own settings, on another connection and after a rollback.
-    if effect and not wrapper.is_making_cursor:
+    if effect and not wrapper.is_making_cursor and (effect is Effect.HIDDEN or ABOUT_TENANTS.search(str(text))):
         wrapper.effects.add(Effect.LASTING if wrapper.vendor == "mysql" else effect)
     return effect
 

@@ -14,13 +14,21 @@ from django.db import Error, connections
 
 from covenant_client.waiting import BLOCKING, block
 
-from .._core.settings import Effect, Server, Settings, difference, other_settings, set_by
+from .._core.settings import Effect, Server, Settings, difference, is_variable, other_settings, set_by
 from .._core.sources import Lease
 from .._drivers import Answer, PostgresDriver, Status
 from ._caches import without_levels
 from ._span import other_slot, slot_here
 
-_BEFORE_SNAPSHOT = re.compile(r"\s*(?:SET\s+TRANSACTION|BEGIN|START|COMMIT|ROLLBACK)\b", re.IGNORECASE)
+ABOUT_TENANTS = re.compile(
+    r"search_path|schema|role|authorization|time.?zone|set_config|database|\bUSE\b|@|[a-z]\.[a-z]", re.I
+)
+"""It finds the settings that `outside()` takes along, in a name or a statement."""
+_MARK = "covenant.inherited"
+"""It ends together with the local settings, at the end of the transaction or at a rollback to a savepoint."""
+_BEFORE_SNAPSHOT = re.compile(
+    r"\s*(?:SET\s+(?:TRANSACTION|LOCAL\s+\w+_timeout)|BEGIN|START|COMMIT|ROLLBACK)\b", re.IGNORECASE
+)
 
 
 @contextmanager
@@ -82,6 +90,10 @@ def _run(wrapper: Any) -> Any:
     return run
 
 
+def _kind_of(function: object) -> object:
+    return getattr(function, "__code__", type(function))
+
+
 def _status(wrapper: Any) -> Status | None:
     return driver.status() if isinstance(driver := Lease(wrapper.connection).driver, PostgresDriver) else None
 
@@ -95,8 +107,7 @@ class StandIn:
         self._undoing: Settings = {}
         self._local: Settings = {}
         """What is set for each statement. Behind a pooler, a lasting setting would reach other clients."""
-        self._overridden: tuple[object, Settings] = None, {}
-        """What the application has set itself in a branch."""
+        self._own: Settings = {}
 
     @staticmethod
     def make(original: Any) -> None:
@@ -106,7 +117,6 @@ class StandIn:
         wrapper: Any = connections[original.alias]
         original.settings_dict.update(noted)
         if type(wrapper) is type(original):
-            wrapper.execute_wrappers = list(original.execute_wrappers)
             vars(wrapper).update(_choices_of(original))
             wrapper.tell_backend("rollback")
             wrapper.stand_in = StandIn(wrapper, original)
@@ -121,14 +131,24 @@ class StandIn:
                 return None
             way_out = "use outside() after the failed block has ended"
             raise other_settings(original.covenant_name, "that is in a failed transaction, or busy", way_out)
-        return block(self._server.read(_run(original))), original.effects != {Effect.LASTING}
+        return self._read(original), original.effects != {Effect.LASTING}
+
+    def _read(self, wrapper: Any) -> Settings:
+        if branch := wrapper.branch:
+            found = block(branch.take_step(BLOCKING, lambda one: one.read_settings(self._server)))
+        else:
+            found = block(self._server.read(_run(wrapper)))
+        return {name: value for name, value in found.items() if ABOUT_TENANTS.search(name) or is_variable(name)}
 
     def connected(self) -> None:
         """Gives the new connection the settings of the original."""
+        # Those that a receiver of connection_created adds are there already.
+        known = {_kind_of(one) for one in self._wrapper.execute_wrappers}
+        self._wrapper.execute_wrappers[:0] = [one for one in self._original.execute_wrappers if _kind_of(one) not in known]
         if found := self._wanted():
-            (wanted, is_local), own = found, block(self._server.read(_run(self._wrapper)))
+            (wanted, is_local), own = found, self._read(self._wrapper)
             if is_local:
-                self._local = difference(own, wanted)
+                self._own, self._local = own, difference(own, wanted)
             else:
                 self._undoing = difference(wanted, own)
                 block(self._server.write(_run(self._wrapper), difference(own, wanted), is_local=False))
@@ -137,12 +157,9 @@ class StandIn:
     def statement(self, sql: object, effect: Effect) -> Iterator[None]:
         """Surrounds a statement, after the alias has joined if it is in a block."""
         wrapper, text = self._wrapper, sql if isinstance(sql, str) else ""
-        overridden = self._overridden[1] if wrapper.branch and self._overridden[0] is wrapper.branch else {}
-        self._overridden = wrapper.branch, overridden | set_by(text, self._local) if effect else overridden
         if effect is Effect.LASTING:
             self._local = {name: value for name, value in self._local.items() if name not in set_by(text, self._local)}
-        wanted = {name: value for name, value in self._local.items() if name not in overridden}
-        if not wanted or _BEFORE_SNAPSHOT.match(text) or _status(wrapper) not in (Status.IDLE, Status.IN_TRANSACTION):
+        if not self._local or _BEFORE_SNAPSHOT.match(text) or _status(wrapper) not in (Status.IDLE, Status.IN_TRANSACTION):
             yield
             return
         with ExitStack() as stack:
@@ -151,7 +168,12 @@ class StandIn:
                 block(run("BEGIN"))
                 # After a failed statement this rolls back.
                 stack.callback(block, run("COMMIT"))
-            block(self._server.write(run, wanted, is_local=True))
+            if not block(run(f"SELECT 1 WHERE current_setting('{_MARK}', true) = 'on'")).rows:
+                if wrapper.branch:
+                    wrapper.branch.expect("SELECT")
+                chosen = difference(self._own, self._read(wrapper))
+                wanted = {name: value for name, value in self._local.items() if name not in chosen}
+                block(self._server.write(run, {**wanted, _MARK: "on"}, is_local=True))
             yield
 
     def before_copy(self) -> None:

@@ -234,7 +234,7 @@ class Span(Member):
 
     def must_watch(self, wrapper: Any, effect: Effect) -> bool:
         """Whether the server would end or undo a change of the settings at another time than it does without Covenant."""
-        if effect < Effect.LOCAL or wrapper.vendor != "postgresql" or not wrapper.branch.can_ask():
+        if not effect or wrapper.vendor != "postgresql" or not wrapper.branch.can_ask():
             return False
         if wrapper is self.leader or wrapper in self.manual:
             return any(one.owner is not wrapper for one in self._savepoints)

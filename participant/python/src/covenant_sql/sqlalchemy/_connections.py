@@ -118,8 +118,8 @@ class Router:
             self._checked_out()
         elif self.seating.is_hooked() and not (user and user.is_explicit) and (core := current_core(self.dialect)):
             # The pool's listeners may choose another tenant by the time of the first statement.
-            if name_in(core, self.dialect) in core.branches:
-                self.seating.origin = self.seating.ask_pool()
+            if branch := core.branches.get(name_in(core, self.dialect)):
+                self.seating.origin = self.seating.ask_pool(branch)
             elif has_room(engine):
                 self._checked_out()
 

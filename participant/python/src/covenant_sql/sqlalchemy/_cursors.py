@@ -18,7 +18,7 @@ from ._direct import Direct
 from ._engines import scope_in, wait
 from ._lent import Lent
 from ._seats import Seating
-from ._statements import BEGINS, MAY_HAVE_TABLE_LOCKS, MYSQL, SAVEPOINT, Query, Trace, query_in, trace_of
+from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, SAVEPOINT, Query, Trace, for_a_second_begin, query_in, trace_of
 
 _OTHER_STATEMENTS = frozenset(("executemany", "callproc", "stream", "copy", "copy_expert", "copy_from", "copy_to"))
 
@@ -75,9 +75,13 @@ class Cursor:
         """As the driver's."""
         if isinstance(statement, str) and (found := SAVEPOINT.fullmatch(statement)):
             statement = self._router.savepoint(found)
-        elif self._router.seating.is_beginning_again and BEGINS.fullmatch(str(statement)):
-            statement = None
-        return self if statement is None else self._send("execute", statement, *arguments, **named)
+        elif self._router.seating.is_beginning_again and isinstance(statement, str):
+            statement = for_a_second_begin(statement)
+        try:
+            return self if statement is None else self._send("execute", statement, *arguments, **named)
+        except Exception:
+            self._router.seating.failed(statement, next(iter(arguments), None))
+            raise
 
     def _send(self, method: str, *arguments: Any, **named: Any) -> Any:
         is_text = arguments and method not in ("callproc", "copy_from", "copy_to")

@@ -33,6 +33,8 @@ class Lent(Lease):
     """A router's connection, for the time of one branch."""
 
     seats: Sharing | None = None
+    spare: Any = None
+    """A copy of the pool, for its listeners to run in while the pool itself is full."""
     usual: Settings | None = None
     """The settings of another connection of the pool, once they were needed."""
 
@@ -74,6 +76,11 @@ class Lent(Lease):
 
     async def give_back(self, is_clean: bool) -> None:
         if self.driver.is_async:
-            await greenlet_spawn(self.lender.take_back, self, is_clean)
+            await greenlet_spawn(self._give_back, is_clean)
         else:
-            self.lender.take_back(self, is_clean)
+            self._give_back(is_clean)
+
+    def _give_back(self, is_clean: bool) -> None:
+        self.lender.take_back(self, is_clean)
+        if self.spare:
+            self.spare.dispose()

@@ -79,22 +79,27 @@ class Seating:
         with self._running(pooled) as run:
             return wait(self._engine.dialect.is_async, lambda _: server.read(run))
 
-    def ask_pool(self) -> Settings:
+    def ask_pool(self, branch: Branch) -> Settings:
         """The settings that a checkout gives now. It waits for no connection, because blocks like this one may have all."""
-        pool = self._engine.pool if has_room(self._engine) else self._engine.pool.recreate()
-        try:
-            with closing(pool.connect()) as pooled:
-                return self._read(pooled)
-        finally:
-            if pool is not self._engine.pool:
-                pool.dispose()
+        pool, lease = self._engine.pool, branch.lease
+        if isinstance(lease, Lent) and not has_room(self._engine):
+            pool = lease.spare = lease.spare or pool.recreate()
+        with closing(pool.connect()) as pooled:
+            return self._read(pooled)
+
+    def _changed_in(self, settings: Settings) -> set[str]:
+        usual = {"database": self._engine.url.database, "role": self._engine.url.username}
+        return {name for name, value in settings.items() if value and value != usual.get(name)}
+
+    def _hooked_seat(self, sharing: Sharing, origin: Settings) -> Seat:
+        return sharing.seat_from_pool(origin, self._changed_in(origin))
 
     def carry(self, pooled: Any) -> None:
         """Comes before the library ends a transaction that the application takes to go on."""
         if self.carried is None and (self.is_set_up or self.is_hooked()):
             driver = Lease(pooled.driver_connection).driver
             if isinstance(driver, PostgresDriver) and driver.status() is Status.IN_TRANSACTION:
-                self.carried = self._read(pooled)
+                self.carried = found if self._changed_in(found := self._read(pooled)) else None
 
     def sharing_for(self, branch: Branch) -> Sharing | None:
         """For a branch that has been opened on its connection."""
@@ -118,10 +123,12 @@ class Seating:
         elif own is not None and (is_held or self.is_set_up or self.is_hooked()):
             origin = origin or self._read(own)
         elif self.is_hooked():
-            origin = origin or self.ask_pool()
+            self._seat = self._hooked_seat(sharing, origin or self.ask_pool(branch))
+            return
         if origin or carried or not is_alone:
             self._is_new = not (origin or carried or is_first)
             self._seat = sharing.seat_from_pool() if self._is_new else Seat(origin, carried)
+            self._seat.is_held = is_held
 
     def join_as_handle(self, branch: Branch) -> None:
         """As `join`, for `tx.session()`."""
@@ -137,7 +144,7 @@ class Seating:
             seat.begin_with(self._usual(branch, sharing))
             self._is_new = False
         if seat.origin and not (self._is_lender or seat is sharing.handle or self._server.is_complete(seat.origin)):
-            add_variables(seat.origin, self.ask_pool() if own is None else self._read(own))
+            add_variables(seat.origin, self.ask_pool(branch) if own is None else self._read(own))
         is_set_up = BEGINNING.get() or bool(self._engine.dispatch.begin and not seat.has_worked)
         wait(branch.is_async, lambda _: sharing.before(text, seat, values, is_set_up))
         return sharing
@@ -153,12 +160,11 @@ class Seating:
         """What any connection of the pool has, if the branch's may differ from that."""
         lease = branch.lease
         assert isinstance(lease, Lent)
-        if lease.usual is None and (sharing.is_base_changed or lease.lender.is_set_up()):
-            if sharing.base is None:
-                wait(branch.is_async, lambda _: sharing.read())
-            url, changed = self._engine.url, {(name, value) for name, value in (sharing.base or {}).items() if value}
-            if not changed <= {("database", url.database), ("role", url.username)}:
-                lease.usual = self.ask_pool()
+        if sharing.base is None and (sharing.current or sharing.is_base_changed or lease.lender.is_set_up()):
+            wait(branch.is_async, lambda _: sharing.read_late())
+        if not ((sharing.has_foreign_base() or lease.lender.is_set_up()) and self._changed_in(sharing.base or {})):
+            return None
+        lease.usual = lease.usual or self.ask_pool(branch)
         return lease.usual
 
     def _open(self) -> tuple[Sharing, Seat] | None:
@@ -168,13 +174,14 @@ class Seating:
     def end(self, keep: bool) -> None:
         """Follows `commit()` or `rollback()`."""
         if found := self._open():
-            found[1].end(keep)
+            assert self._server
+            found[1].end(keep, self._server)
         self.carried = None
 
     def expose(self) -> None:
         """The application has got the driver's connection, whose statements nobody sees."""
         if found := self._open():
-            found[1].has_called = True
+            found[0].is_exposed = True
             found[0].is_base_changed |= found[0].base is None
         else:
             self.is_set_up = True
@@ -183,26 +190,38 @@ class Seating:
         """Without Covenant, its connection would be back in the pool now."""
         if found := self._open():
             found[0].leave(found[1])
+            if found[1].is_reset_refused or self._engine.pool.dispatch.reset:
+                found[0].left.changes = []
+
+    def failed(self, statement: object, values: object) -> None:
+        """A failed block refuses the application's own reset too, so what that was meant to end must not outlast it."""
+        if (found := self._open()) and self._server and self._server.learn(str(statement), values) is Effect.LASTING:
+            found[1].is_reset_refused = True
 
     def check_out_again(self) -> None:
         """Without Covenant, its session would get a connection from the pool now."""
-        if (found := self._open()) and (self.is_hooked() or found[1].has_called):
+        if (found := self._open()) and self._branch and (self.is_hooked() or found[1].has_called):
             sharing, self._is_new, self._is_lender = found[0], not self.is_hooked(), False
-            self._seat = sharing.seat_from_pool() if self._is_new else Seat(self.ask_pool())
+            self._seat = (
+                sharing.seat_from_pool() if self._is_new else self._hooked_seat(sharing, self.ask_pool(self._branch))
+            )
 
     def give_back(self, own: Any, lent: Lent | None = None, is_closed: bool = False) -> None:
         """Gives its own connection what would last on it, once that is free. `lent` is the lease that has just ended."""
         seat, branch, self._seat, self._branch = self._seat, self._branch, None, None
         sharing, has_committed = lent and lent.seats, bool(branch and branch.state.outcome == COMMITTED)
-        owed = seat.lasting(has_committed) if seat else {}
+        has_failed = sharing.has_failed() if sharing else branch and branch.state.failure
+        is_refused = has_failed or (seat and seat.is_reset_refused and not has_committed)
+        owed = seat.lasting(has_committed) if seat and not is_refused else {}
         self.is_set_up |= bool(owed or (seat and seat.has_called))
-        if sharing and sharing.base and sharing.is_shared:
+        is_postgres = bool(lent and isinstance(lent.driver, PostgresDriver))
+        if sharing and sharing.base and (sharing.is_shared or (is_postgres and sharing.current is not sharing.handle)):
             names = sharing.spoiled[Effect.LASTING]
             if seat and not (is_closed or sharing.is_base_changed):
                 names = names | (sharing.spoiled[Effect.HIDDEN] - seat.hidden())
             first = {name: sharing.base.get(name) for name in names}
-            owed = first | owed | (sharing.left.lasting() if is_closed else {})
-        elif lent and (has_committed or lent.is_enclosed or not isinstance(lent.driver, PostgresDriver)):
+            owed = first | owed | (sharing.left.lasting() if is_closed and not is_refused else {})
+        elif lent and (has_committed or lent.is_enclosed or not is_postgres):
             return
         if owed and own is not None and (server := self._server):
             with self._running(own) as run:

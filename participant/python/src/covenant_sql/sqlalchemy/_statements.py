@@ -20,13 +20,15 @@ _WRITES = re.compile(r"\b(?:INSERT|UPDATE|DELETE|MERGE|INTO|pg_notify)\b|;\s*\S"
 _DEFINES = ("CREATE", "ALTER", "DROP", "TRUNCATE", "RENAME", "ANALYZE", "OPTIMIZE")
 _BEGIN = re.compile(r"\s*(?:BEGIN|START)\b(?!\s+NOT\b)", re.IGNORECASE)
 _ENDING = re.compile(r"\s*(?:COMMIT|END|ROLLBACK)\s*;?\s*", re.IGNORECASE)
+_ONLY_AT_BEGIN = re.compile(
+    r"(?:^|(?<=;))\s*(?:BEGIN|START|SET\s+(?:LOCAL\s+)?TRANSACTION)\b[\w\s,'-]*(?:;|$)", re.IGNORECASE
+)
 _MAX_CACHED_CHARACTERS = 8192
 
 MYSQL = ("mysql", "mariadb")
 MAY_HAVE_TABLE_LOCKS = "covenant_may_have_table_locks"
 """The key in a pooled connection's `info`. The locks of LOCK TABLES outlast a commit, and XA cannot start under them."""
-BEGINS = re.compile(r"\s*(?:BEGIN|START|SET\s+(?:(?:LOCAL|SESSION)\s+)?TRANSACTION)\b[^;]*;?\s*", re.IGNORECASE)
-"""The statements that only a transaction's begin allows."""
+
 SAVEPOINT = re.compile(r"(SAVEPOINT|RELEASE SAVEPOINT|ROLLBACK TO SAVEPOINT) (sa_savepoint_\d+)")
 """SQLAlchemy's own statements for `begin_nested`."""
 
@@ -73,6 +75,12 @@ def query_in(statement: object) -> Query | None:
     if not isinstance(statement, str):
         return None
     return _known_query_in(statement) if len(statement) <= _MAX_CACHED_CHARACTERS else _query_in(statement)
+
+
+def for_a_second_begin(statement: str) -> str | None:
+    """What is sent of a listener's statement in a transaction that has had its options and its temporary tables already."""
+    rest = _ONLY_AT_BEGIN.sub("", statement)
+    return None if is_definition(rest) or not rest.strip() else rest
 
 
 def is_definition(statement: object) -> bool:
