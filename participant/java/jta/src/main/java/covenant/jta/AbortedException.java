@@ -19,6 +19,11 @@ public class AbortedException extends RuntimeException {
   private Effect effect = Effect.NOTHING;
   private volatile String transactionId = "";
 
+  /** The application has made it, and may throw it in any number of transactions. */
+  private transient volatile boolean isApplications;
+
+  private transient volatile long stampedAt;
+
   AbortedException(String code, String message, Throwable cause) {
     super(code + ": " + message, Causes.shown(message, cause));
     this.code = code;
@@ -61,10 +66,20 @@ public class AbortedException extends RuntimeException {
   }
 
   AbortedException of(String id) {
-    if (transactionId.isEmpty()) {
+    if (transactionId.isEmpty() || isApplications) {
+      stampedAt = System.nanoTime();
       transactionId = id;
     }
     return this;
+  }
+
+  /** Whether it is the application's own conflict, and has ended no transaction since a time. */
+  boolean isUnusedSince(long nanoTime) {
+    if (this instanceof ConflictException && transactionId.isEmpty()) {
+      isApplications = true;
+      return true;
+    }
+    return isApplications && stampedAt - nanoTime < 0;
   }
 
   SQLException forJdbc() {

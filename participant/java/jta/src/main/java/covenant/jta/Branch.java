@@ -61,6 +61,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   private int depth;
 
   final Told told = new Told(this);
+  final Sharing sharing = new Sharing(this);
 
   private boolean wasAutoCommit;
   private int isolationBefore = DEFAULT_ISOLATION;
@@ -300,6 +301,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
       while (isStarted && depth < state.innermost.depth) {
         beforeSavepoint();
         run("SAVEPOINT covenant_" + ++depth);
+        sharing.mark(depth, null);
       }
     } catch (SQLException | RuntimeException e) {
       throw explain(e);
@@ -319,6 +321,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
       if (!keeps) {
         run("ROLLBACK TO SAVEPOINT covenant_" + child);
         savepoints.childAborted();
+        sharing.childAborted(child);
       }
       run("RELEASE SAVEPOINT covenant_" + child);
       if (!keeps) {
@@ -399,14 +402,6 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     return new TransactionAbortedException("WRONG_DATABASE", why.formatted(name), cause);
   }
 
-  AbortedException notAllowed(SQLException cause) {
-    String why =
-        "the application's login lacks a right in %s (%s); `covenant database check` prints the"
-            + " GRANT statements";
-    return new TransactionAbortedException(
-        "NOT_ALLOWED", why.formatted(name, cause.getMessage()), cause);
-  }
-
   AbortedException inTransactionAlready(SQLException cause) {
     String why =
         "the connection to %s came with an open transaction; leave auto-commit on in the pool, or"
@@ -445,13 +440,15 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
       for (Statement statement : statements) {
         statement.close();
       }
-      if (isOpen) {
+      boolean rollsBack = isOpen;
+      if (rollsBack) {
         rollBackOpen();
       }
       if (undo && mayBePrepared) {
         undoPrepared(connection());
       }
       restore();
+      sharing.end(rollsBack);
       lease.giveBack();
     } catch (SQLException | RuntimeException e) {
       Background.LOG.log(DEBUG, "closing a connection to " + name, e);

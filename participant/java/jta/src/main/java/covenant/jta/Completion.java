@@ -83,11 +83,9 @@ final class Completion {
       }
       return;
     }
-    if (count == 1
-        && isRoot
-        && !core.hasCalled
-        && work.events.isEmpty()
-        && !work.namesParticipants()) {
+    boolean isOnlySql =
+        isRoot && !core.hasCalled && work.events.isEmpty() && !work.namesParticipants();
+    if (count == 1 && isOnlySql) {
       commitAlone(branches, 0);
       return;
     }
@@ -95,8 +93,13 @@ final class Completion {
     List<String> ofServices = work.resources();
     boolean inParallel = setup.committing.incrementAndGet() <= MAX_PARALLEL_COMMITS;
     try {
+      // Only the coordinator knows whether a database has lost an earlier run with the key.
+      boolean mayCommitAlone = isOnlySql && core.key == null && core.resources.size() == 0;
+      PostgresBranch writer = mayCommitAlone ? Writers.only(branches) : null;
       Map<String, String> own =
-          prepare(branches, needsBranch ? carrier(branches) : null, inParallel);
+          writer != null
+              ? commitOrPrepare(writer, branches, inParallel)
+              : prepare(branches, needsBranch ? carrier(branches) : null, inParallel);
       core.resources.listIn(work);
       if (!isRoot) {
         writeReceipt(own);
@@ -118,6 +121,21 @@ final class Completion {
       branches.stream().filter(branch -> branch.isOpen).forEach(Completion::commitReader);
       checkNoDissent();
     }
+  }
+
+  /** Commits the only writer, unless another branch must be prepared. Returns the prepared ones. */
+  private Map<String, String> commitOrPrepare(
+      PostgresBranch writer, List<Branch> branches, boolean inParallel)
+      throws UnknownOutcomeException {
+    List<Branch> others = branches.stream().filter(one -> one != writer).toList();
+    Map<String, String> own = prepare(others, null, inParallel);
+    if (own.isEmpty()) {
+      Writers.check(writer);
+      commitAlone(writer);
+    } else {
+      own.putAll(prepare(List.of(writer), writer, false));
+    }
+    return own;
   }
 
   private Stream<XaBranch> viaXa() {

@@ -61,16 +61,17 @@ public final class CovenantDataSource implements DataSource {
       return LocalConnection.open(this, hook);
     }
     CovenantTransaction transaction = transactions.getTransaction();
-    return Guard.connection(transaction == null ? own() : within(transaction));
+    return Guard.connection(
+        transaction == null ? own(new Seat()) : within(transaction, new Seat()));
   }
 
-  Handle own() throws SQLException {
-    return new Handle(this, connect(), false);
+  Handle own(Seat seat) throws SQLException {
+    return new Handle(this, connect(), false, seat);
   }
 
-  Handle within(CovenantTransaction transaction) throws SQLException {
+  Handle within(CovenantTransaction transaction, Seat seat) throws SQLException {
     try {
-      return new Handle(transaction.core.branch(this), transaction);
+      return new Handle(transaction.core.branch(this), transaction, seat);
     } catch (AbortedException e) {
       throw e.forJdbc();
     }
@@ -83,7 +84,8 @@ public final class CovenantDataSource implements DataSource {
           "a transaction uses " + name + " with the pool's own login; call getConnection()");
     }
     try {
-      return Guard.connection(new Handle(this, pool.getConnection(user, password), true));
+      return Guard.connection(
+          new Handle(this, pool.getConnection(user, password), true, new Seat()));
     } catch (SQLException | RuntimeException e) {
       Passwords.hide(name, pool, e);
       throw e;
@@ -122,6 +124,18 @@ public final class CovenantDataSource implements DataSource {
       case "MySQL", "MariaDB" -> new MysqlBranch(core, this, lease, product.equals("MariaDB"));
       default -> new PlainBranch(core, this, lease, product);
     };
+  }
+
+  /** Null for a database whose settings are not followed. */
+  Settings settingsOf(Connection connection) throws SQLException {
+    if (resource != null) {
+      return null;
+    }
+    if (product == null) {
+      product = productOf(connection.getMetaData());
+    }
+    boolean isMysql = product.equals("MySQL") || product.equals("MariaDB");
+    return isMysql || product.equals("PostgreSQL") ? new Settings(connection, isMysql) : null;
   }
 
   private static String productOf(DatabaseMetaData about) throws SQLException {

@@ -341,7 +341,7 @@ public final class CovenantTransaction implements Transaction {
           AbortedException explained = core.state.explain(e);
           String why = "work before the commit, such as a flush, failed: " + e;
           throw explained != null
-              ? explained
+              ? explained.of(core.state.id)
               : new TransactionAbortedException("BEFORE_COMPLETION_FAILED", why, e);
         }
       }

@@ -51,6 +51,7 @@ final class Guard implements InvocationHandler {
   final Handle handle;
   final Object target;
   final Object proxy;
+  final SettingCalls settingCalls;
 
   /** Where the rows were added that wait in a statement's batch. */
   final List<Scope> batchedIn = new ArrayList<>(0);
@@ -75,6 +76,7 @@ final class Guard implements InvocationHandler {
     this.target = target;
     this.parent = parent;
     this.text = text;
+    this.settingCalls = new SettingCalls(handle, target, text);
     this.proxy = Proxy.newProxyInstance(Guard.class.getClassLoader(), new Class<?>[] {type}, this);
   }
 
@@ -106,6 +108,7 @@ final class Guard implements InvocationHandler {
       };
     }
     if (isConnection() && name.equals("close")) {
+      handle.seat.isClosed = true;
       handle.close();
       return null;
     }
@@ -160,7 +163,8 @@ final class Guard implements InvocationHandler {
         if (!isConnection()) {
           throw handle.refuse(current, "made this statement in another session");
         }
-        return of(handle.source.within(current), (Connection) front).call(method, arguments);
+        return of(handle.source.within(current, handle.seat), (Connection) front)
+            .call(method, arguments);
       }
       tie = handle.tie;
       // Another thread may have ended the transaction just now.
@@ -194,12 +198,20 @@ final class Guard implements InvocationHandler {
       throw new TransactionAbortedException(
           "ENDED", "a batch has rows of a transaction that has ended; execute it before that end");
     }
+    var steps = settingCalls.stepsOf(name, arguments, sql);
+    if (!handle.isClosed
+        && (kind.isExecution() || (isConnection() && SettingCalls.needsSchema(name)))) {
+      handle.unpack();
+    }
     if (kind.isExecution()) {
       handle.willRun(kind == Kind.BATCH ? null : sql);
     } else if (target instanceof DatabaseMetaData && method.getReturnType() == ResultSet.class) {
       handle.willRun(sql);
     }
     Object result = forward(target, method, arguments);
+    if (!steps.isEmpty()) {
+      handle.seat.ran(steps, !isConnection(), true);
+    }
     if (isConnection()) {
       handle.called(name, arguments);
     }

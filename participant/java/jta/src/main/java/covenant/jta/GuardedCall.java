@@ -88,6 +88,7 @@ final class GuardedCall {
       if (name.equals("unwrap")) {
         branch.isUnwrapped = true;
         branch.startFor(null);
+        branch.sharing.before(guard.handle.seat, List.of(), null);
         branch.lastUsed = branch.connection();
       }
       return call(Guard.Kind.OTHER, null);
@@ -113,6 +114,7 @@ final class GuardedCall {
         }
         pass();
         branch.savepoints.rolledBackTo((Savepoint) arguments[0]);
+        branch.sharing.rolledBack(Savepoints.key((Savepoint) arguments[0]), guard.handle.seat);
         branch.announceAgain();
       }
       case "setAutoCommit" -> {
@@ -254,9 +256,33 @@ final class GuardedCall {
     } else if (kind == Guard.Kind.BATCH) {
       branch.checkLateMark();
     }
+    return guard.guarded(callWithSettings(kind, sql), method.getReturnType(), sql);
+  }
+
+  private Object callWithSettings(Guard.Kind kind, String sql) throws Throwable {
+    Seat seat = guard.handle.seat;
+    var steps = guard.settingCalls.stepsOf(name, arguments, sql);
+    if (kind.isExecution() || !steps.isEmpty() || needsSchema()) {
+      branch.sharing.before(seat, steps, sql);
+    }
     Object result = call(kind, sql);
     learn(kind, sql, result);
-    return guard.guarded(result, method.getReturnType(), sql);
+    if (!steps.isEmpty()) {
+      branch.sharing.after(seat, steps, kind.isExecution(), origin.scope);
+    } else if (kind.isExecution()) {
+      seat.hasWorked = true;
+    }
+    return result;
+  }
+
+  /** MySQL's drivers bind a statement to the database in which it was made. */
+  private boolean needsSchema() {
+    if (!guard.isConnection()) {
+      return branch.isStarted && readsCatalog();
+    }
+    return branch instanceof MysqlBranch
+        ? SettingCalls.needsSchema(name)
+        : name.equals("getSchema");
   }
 
   /** Searching a long text costs more than the rest of the call, and few texts need that. */
@@ -293,6 +319,7 @@ final class GuardedCall {
       branch.hasWritten = branch.hasWritten || countsRows(result) || hasChangedRows(sql, result);
     } else if (result instanceof Savepoint savepoint) {
       branch.savepoints.set(savepoint);
+      branch.sharing.mark(Savepoints.key(savepoint), guard.handle.seat);
     } else if (result instanceof Statement statement && guard.handle.own == null) {
       branch.statements.add(statement);
     } else if (name.equals("close")) {

@@ -30,6 +30,7 @@ final class Handle {
   }
 
   final CovenantDataSource source;
+  final Seat seat;
 
   /** Null if it was taken inside a transaction. */
   final Connection own;
@@ -57,12 +58,14 @@ final class Handle {
   /** The application has changed the session, so another one cannot replace it. */
   private volatile boolean hasSettings;
 
-  Handle(Branch branch, CovenantTransaction origin) {
-    this(branch.source, null, false);
+  Handle(Branch branch, CovenantTransaction origin, Seat seat) {
+    this(branch.source, null, false, seat);
     tie = new Tie(branch, origin);
   }
 
-  Handle(CovenantDataSource source, Connection own, boolean hasOtherLogin) {
+  Handle(CovenantDataSource source, Connection own, boolean hasOtherLogin, Seat seat) {
+    this.seat = seat;
+    seat.hasWorked |= own != null;
     this.source = source;
     this.own = own;
     this.hasOtherLogin = hasOtherLogin;
@@ -80,7 +83,14 @@ final class Handle {
       throw refuse(transaction, "has uncommitted work from before the transaction");
     }
     if (own != null && tie == null && !isClosed && uncommitted == Uncommitted.NOTHING) {
-      transaction.core.adopt(source, own, branch -> tie = new Tie(branch, transaction), this::end);
+      if (!transaction.core.has(source)) {
+        try {
+          unpack();
+        } catch (AbortedException e) {
+          throw transaction.core.state.fail(e);
+        }
+      }
+      transaction.core.adopt(source, own, branch -> lendTo(branch, transaction), this::end);
       if (tie != null) {
         return true;
       }
@@ -88,7 +98,33 @@ final class Handle {
     if (hasSettings) {
       throw refuse(transaction, "has settings that the transaction's own connection lacks");
     }
+    try {
+      if (own != null) {
+        seat.pack(this, tie == null && uncommitted == Uncommitted.NOTHING);
+      }
+    } catch (SQLException e) {
+      throw transaction.core.state.fail(Settings.refusal(source.name(), e));
+    }
     return false;
+  }
+
+  private void lendTo(Branch branch, CovenantTransaction transaction) {
+    branch.sharing.belongTo(seat);
+    tie = new Tie(branch, transaction);
+  }
+
+  /** Gives the own connection the settings that were made on other sessions. */
+  void unpack() {
+    try {
+      seat.unpack(this, uncommitted == Uncommitted.NOTHING);
+    } catch (SQLException e) {
+      throw Settings.refusal(source.name(), e);
+    }
+  }
+
+  /** Null for a database whose settings are not followed. */
+  Settings settings() throws SQLException {
+    return source.settingsOf(own != null ? own : tie.branch.connection());
   }
 
   /** Makes the own connection the first branch, with the settings that its manager has given it. */
@@ -177,7 +213,13 @@ final class Handle {
   synchronized void close() throws SQLException {
     isClosed = true;
     if (tie == null) {
-      own.close();
+      closeOwn();
+    }
+  }
+
+  private void closeOwn() throws SQLException {
+    try (own) {
+      seat.leave(this);
     }
   }
 
@@ -186,7 +228,7 @@ final class Handle {
     tie = null;
     try {
       if (isClosed) {
-        own.close();
+        closeOwn();
       }
     } catch (SQLException | RuntimeException e) {
       Background.LOG.log(DEBUG, "a pool did not take a connection back", e);

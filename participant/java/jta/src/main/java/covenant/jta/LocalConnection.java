@@ -27,6 +27,7 @@ final class LocalConnection implements InvocationHandler {
 
   private final CovenantDataSource source;
   private final ConnectionHook hook;
+  private final Seat seat = new Seat();
   private final Connection proxy =
       (Connection)
           Proxy.newProxyInstance(
@@ -60,7 +61,7 @@ final class LocalConnection implements InvocationHandler {
   static Connection open(CovenantDataSource source, ConnectionHook hook) throws SQLException {
     LocalConnection connection = new LocalConnection(source, hook);
     if (source.transactions.getTransaction() == null || hook.beginning() == Owner.ROOT) {
-      connection.take(source.own());
+      connection.take(source.own(connection.seat));
     }
     return connection.proxy;
   }
@@ -178,6 +179,7 @@ final class LocalConnection implements InvocationHandler {
     if (sends) {
       guarded.call(method, arguments);
     }
+    seat.hasSchemaBySql &= sends || !SettingCalls.needsSchema(name);
     String key = arguments.length == 2 && arguments[0] instanceof String one ? name + one : name;
     settings.put(key, new Setting(method, arguments));
     return null;
@@ -207,7 +209,7 @@ final class LocalConnection implements InvocationHandler {
       }
     }
     if (guarded == null) {
-      take(current == null ? source.own() : source.within(current));
+      take(current == null ? source.own(seat) : source.within(current, seat));
     }
     boolean asksSession = owner == Owner.ROOT && hasOwnSession() && name.equals("isReadOnly");
     return asksSession
@@ -263,13 +265,13 @@ final class LocalConnection implements InvocationHandler {
       if (suspended != null) {
         belongTo(Owner.GUEST);
         drop();
-        take(source.within(suspended));
+        take(source.within(suspended, seat));
       }
     }
   }
 
   private void takeApart() throws SQLException {
-    Handle own = source.own();
+    Handle own = source.own(seat);
     own.isApart = true;
     take(own);
   }
@@ -281,6 +283,9 @@ final class LocalConnection implements InvocationHandler {
     try {
       for (Setting setting : settings.values()) {
         String name = setting.method.getName();
+        if (seat.hasSchemaBySql && SettingCalls.needsSchema(name)) {
+          continue;
+        }
         boolean isHint = name.equals("setReadOnly") && owner != Owner.APPLICATION;
         if (session.own != null || !(isHint || name.equals("setAutoCommit"))) {
           repeat(setting);
@@ -307,6 +312,7 @@ final class LocalConnection implements InvocationHandler {
     guarded = null;
     handle = null;
     if (old != null) {
+
       old.close();
     }
   }
@@ -315,6 +321,7 @@ final class LocalConnection implements InvocationHandler {
     CovenantTransaction current = source.transactions.getTransaction();
     boolean losesWork = !isClosed && current != null && isApart() && handle.hasUncommittedWrites();
     isClosed = true;
+    seat.isClosed = true;
     if (handle != null) {
       handle.close();
     }

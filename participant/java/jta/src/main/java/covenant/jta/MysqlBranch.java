@@ -415,7 +415,9 @@ final class MysqlBranch extends Branch {
     if (MysqlErrors.NO_TABLE.contains(error.getErrorCode())) {
       return wrongDatabase(error);
     }
-    return MysqlErrors.DENIED.contains(error.getErrorCode()) ? notAllowed(error) : null;
+    return MysqlErrors.DENIED.contains(error.getErrorCode())
+        ? Grants.notAllowed(this, error)
+        : null;
   }
 
   @Override

@@ -67,7 +67,7 @@ final class PostgresBranch extends Branch {
   private boolean hasWork;
 
   /** Until the first query, the application may choose its isolation level, or lock a table. */
-  private boolean hasQuery;
+  boolean hasQuery;
 
   private SQLException lastError;
 
@@ -206,13 +206,17 @@ final class PostgresBranch extends Branch {
     return wasFree ? null : query(CLAIM, key, state.id, identity).get(0);
   }
 
-  @Override
-  void prepare(boolean always) throws SQLException {
+  void beforeProof() {
     checkStatements();
     // The proof needs the mark, which a branch without a statement lacks.
     hasWork = true;
     hasQuery = true;
     announce();
+  }
+
+  @Override
+  void prepare(boolean always) throws SQLException {
+    beforeProof();
     XaId xaId = xaId();
     String id = xaId.toString();
     String prepare = "PREPARE TRANSACTION '" + xaId.forPostgres() + "'";
@@ -325,7 +329,7 @@ final class PostgresBranch extends Branch {
       case IN_FAILED_TRANSACTION -> swallowed(lastError);
       case "CV001", "3F000" -> wrongDatabase(error);
       case "42P01" -> said.contains("covenant_agent") ? wrongDatabase(error) : null;
-      case "42501" -> notAllowed(error);
+      case "42501" -> Grants.notAllowed(this, error);
       case NO_SUCH_OBJECT -> said.contains(ENDED) ? endedByApplication("", error) : null;
       case "CV002" -> endedByApplication("", error);
       // After a commit the driver begins a new transaction, which lacks the child's savepoint.

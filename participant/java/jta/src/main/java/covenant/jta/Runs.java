@@ -83,7 +83,7 @@ final class Runs<T, E extends Exception> {
           throw unknown;
         }
         throwRemainingDoubt(aborted);
-        throw aborted;
+        throw aborted.of(state.id);
       }
     }
   }

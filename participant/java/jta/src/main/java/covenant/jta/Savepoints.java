@@ -80,7 +80,7 @@ final class Savepoints {
     return found.group(found.group(1) != null ? 1 : 2).toLowerCase(Locale.ROOT);
   }
 
-  private static Object key(Savepoint savepoint) {
+  static Object key(Savepoint savepoint) {
     try {
       String name = savepoint.getSavepointName();
       return name == null ? savepoint : name.toLowerCase(Locale.ROOT);

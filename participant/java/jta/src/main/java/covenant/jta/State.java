@@ -230,9 +230,7 @@ final class State {
         return new ConflictException(cause.getMessage(), error).of(id);
       }
       if (cause instanceof AbortedException ours) {
-        boolean isApplications =
-            ours instanceof ConflictException && ours.transactionId().isEmpty();
-        return isApplications || ours.transactionId().equals(id) ? ours.of(id) : null;
+        return ours.isUnusedSince(began) || ours.transactionId().equals(id) ? ours : null;
       }
     }
     return null;

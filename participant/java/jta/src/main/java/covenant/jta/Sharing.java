@@ -1,0 +1,311 @@
+package covenant.jta;
+
+import covenant.jta.SettingTexts.Action;
+import covenant.jta.SettingTexts.Step;
+import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.function.Predicate;
+
+/**
+ * Lets each connection keep what it has set, while all share the session of one branch. What a
+ * connection has not set stays shared. The caller holds {@link Branch#use}.
+ */
+final class Sharing {
+  /** One seat's value of one setting. */
+  private static final class Change {
+    Seat seat;
+    String name;
+    String value;
+    boolean isRead;
+    boolean isLocal;
+
+    /** Its seat has set another lasting value since, which a rollback may have undone. */
+    boolean isReplaced;
+
+    /** Its place among changes and savepoints. It is 0 if the seat came with it. */
+    long time;
+
+    /** Where its connection was taken, if it came before that one's first work. Else null. */
+    Scope setUpIn;
+
+    /** The same seat's change that it has replaced, or null. */
+    Change earlier;
+  }
+
+  private record Mark(long time, Map<String, Change> actual, Map<String, Change> lasting) {}
+
+  private final Branch branch;
+  private final boolean isMysql;
+  private final Map<Seat, Map<String, Change>> chosen = new HashMap<>();
+
+  /** What the session has now. */
+  private Map<String, Change> actual = new HashMap<>();
+
+  /** What it would have after a commit. */
+  private Map<String, Change> lasting = new HashMap<>();
+
+  /** What it came with. */
+  private final Map<String, String> base = new HashMap<>();
+
+  private final Map<Object, Mark> marks = new HashMap<>();
+  private final Set<Seat> withSavepoints = new HashSet<>();
+  private long time;
+
+  /** The seat that has lent its session, or null. */
+  private Seat owner;
+
+  Sharing(Branch branch) {
+    this.branch = branch;
+    this.isMysql = branch instanceof MysqlBranch;
+  }
+
+  private Settings settings() {
+    return new Settings(branch.connection(), isMysql);
+  }
+
+  void belongTo(Seat seat) {
+    owner = seat;
+    seat.onOwn().forEach(name -> actual.put(name, add(seat, name)));
+    lasting.putAll(actual);
+  }
+
+  /** Gives the session a seat's settings, and saves those that its call will replace. */
+  void before(Seat seat, List<Step> steps, String sql) throws SQLException {
+    if (!chosen.containsKey(seat)) {
+      seat.carried().forEach((name, value) -> know(add(seat, name), value));
+    }
+    // A failed transaction takes a rollback, but no statement of ours.
+    if (!steps.isEmpty() && steps.get(0).action() == Action.ROLL_BACK) {
+      return;
+    }
+    try {
+      if (chosen.containsKey(seat) && !mustPrecedeSnapshot(sql)) {
+        restore(seat);
+      }
+      for (Step step : steps) {
+        for (String name : namesOf(step)) {
+          save(name, seat, step.action() == Action.SET_LOCAL);
+        }
+      }
+    } catch (SQLException e) {
+      // The application's own statement would have met these too.
+      if (Branch.sqlState(e).equals("25P02")) {
+        throw e;
+      }
+      throw branch.explain(branch.isBroken(e) ? e : Settings.refusal(branch.name, e));
+    }
+  }
+
+  private boolean lacksSnapshot() {
+    return branch instanceof PostgresBranch postgres && !postgres.hasQuery;
+  }
+
+  private boolean mustPrecedeSnapshot(String sql) {
+    return lacksSnapshot() && sql != null && sql.matches("(?i)\\s*SET\\s[^;]*;?\\s*");
+  }
+
+  private void restore(Seat seat) throws SQLException {
+    Map<String, String> wrong = new HashMap<>();
+    Map<String, Change> wanted = chosen.get(seat);
+    for (Change change : wanted.values()) {
+      if (actual.get(change.name) != change) {
+        save(change.name, seat, !isMysql);
+        wrong.put(change.name, valueOf(change));
+      }
+    }
+    if (!wrong.isEmpty()) {
+      settings().write(wrong, true);
+      actual.putAll(wanted);
+      lasting.putAll(isMysql ? wanted : Map.of());
+    }
+  }
+
+  /** Reads a setting that a seat is about to replace, if anyone may need it again. */
+  private void save(String name, Seat by, boolean isLocal) throws SQLException {
+    Change old = actual.get(name);
+    if (old == null) {
+      if (!isLocal && by != owner && !base.containsKey(name)) {
+        base.put(name, read(name, false));
+      }
+    } else if (old.seat == by ? isLocal && !old.isLocal && !old.isRead : isNeeded(old.seat)) {
+      know(old, read(name, true));
+    }
+  }
+
+  private boolean isNeeded(Seat seat) {
+    return seat == owner || !seat.isClosed;
+  }
+
+  /** Learns from a call that has succeeded, on a connection that was taken in {@code origin}. */
+  void after(Seat seat, List<Step> steps, boolean isSql, Scope origin) {
+    seat.ran(steps, isSql, seat == owner);
+    chosen.keySet().removeIf(one -> one != seat && !isNeeded(one));
+    for (Step step : steps) {
+      if (step.action() == Action.SAVEPOINT) {
+        mark(step.name(), seat);
+      } else if (step.action() == Action.ROLL_BACK) {
+        rolledBack(step.name(), seat);
+      }
+      for (String name : namesOf(step)) {
+        Change old = step.action() == Action.SET ? lastingOf(seat, name) : null;
+        if (old != null) {
+          old.isReplaced = true;
+        }
+        Change change = add(seat, name);
+        change.time = ++time;
+        change.isLocal = step.action() == Action.SET_LOCAL;
+        actual.put(name, change);
+        if (!change.isLocal) {
+          change.setUpIn = seat.hasWorked ? null : origin;
+          lasting.put(name, change);
+        }
+      }
+    }
+    readWhatMayGetLost(seat);
+  }
+
+  /** After a failed statement it would be too late to ask. */
+  private void readWhatMayGetLost(Seat seat) {
+    boolean mayBeUndone = withSavepoints.stream().anyMatch(one -> one != seat);
+    try {
+      for (Change change : actual.values()) {
+        boolean isCarried = seat != owner && !change.isLocal;
+        if (change.seat == seat && !change.isRead && (isCarried || mayBeUndone)) {
+          know(change, read(change.name, true));
+        }
+      }
+    } catch (SQLException e) {
+      throw branch.explain(e);
+    }
+  }
+
+  /** Follows a savepoint. The seat is null for that of a child, whose key is its depth. */
+  void mark(Object key, Seat by) {
+    if (branch instanceof PostgresBranch) {
+      marks.put(key, new Mark(time, Map.copyOf(actual), Map.copyOf(lasting)));
+      if (by != null) {
+        withSavepoints.add(by);
+      }
+    }
+  }
+
+  /** A seat's rollback undoes only its own changes. */
+  void rolledBack(Object key, Seat by) {
+    returnTo(marks.get(key), change -> change.seat == by);
+  }
+
+  /** Nobody would set up a connection again that was taken in the child, so that part stays. */
+  void childAborted(int depth) {
+    returnTo(marks.get(depth), change -> change.setUpIn == null || change.setUpIn.depth < depth);
+  }
+
+  private void returnTo(Mark mark, Predicate<Change> isUndone) {
+    if (mark == null) {
+      return;
+    }
+    actual = new HashMap<>(mark.actual);
+    lasting = new HashMap<>(mark.lasting);
+    for (Map<String, Change> changes : chosen.values()) {
+      for (Change last : new ArrayList<>(changes.values())) {
+        Change kept = newest(last, one -> one.time <= mark.time || !isUndone.test(one));
+        if (kept != last) {
+          changes.compute(last.name, (name, old) -> kept);
+          tellSeat(last.seat, last.name);
+        }
+      }
+    }
+  }
+
+  /**
+   * Follows the transaction's end. A connection that is still open can no longer reset the session,
+   * so its settings are taken back. The owner gets its own.
+   */
+  void end(boolean hasRolledBack) throws SQLException {
+    if (hasRolledBack && !isMysql) {
+      returnTo(new Mark(0, Map.of(), Map.of()), change -> change.setUpIn == null);
+      return;
+    }
+    Map<String, String> wrong = new HashMap<>();
+    // A failed transaction has refused the application's own reset.
+    boolean hasFailed = hasRolledBack && branch.state.isDoomed();
+    for (Change left : lasting.values()) {
+      if (left.seat != owner && (!left.seat.isClosed || left.isReplaced || hasFailed)) {
+        wrong.put(left.name, base.get(left.name));
+      }
+    }
+    for (String name : chosen.getOrDefault(owner, Map.of()).keySet()) {
+      Change own = lastingOf(owner, name);
+      if (own != null && own != lasting.get(name)) {
+        wrong.put(name, valueOf(own));
+      }
+    }
+    if (!wrong.isEmpty()) {
+      settings().write(wrong, false);
+      settings().commit();
+    }
+  }
+
+  private List<String> namesOf(Step step) {
+    if (!step.sets()) {
+      return List.of();
+    }
+    return step.name().equals(SettingTexts.ALL)
+        ? actual.keySet().stream()
+            .filter(name -> !name.matches("role|session_authorization"))
+            .toList()
+        : List.of(step.name());
+  }
+
+  private Change add(Seat seat, String name) {
+    Change change = new Change();
+    change.seat = seat;
+    change.name = name;
+    change.earlier = chosen.computeIfAbsent(seat, unused -> new HashMap<>()).put(name, change);
+    return change;
+  }
+
+  private void know(Change change, String value) {
+    change.value = value;
+    change.isRead = true;
+    if (!change.isLocal) {
+      tellSeat(change.seat, change.name);
+    }
+  }
+
+  private void tellSeat(Seat seat, String name) {
+    Change change = lastingOf(seat, name);
+    if (seat != owner && change != null && change.isRead) {
+      seat.carry(name, change.value);
+    } else if (seat != owner) {
+      seat.forget(name);
+    }
+  }
+
+  private Change lastingOf(Seat seat, String name) {
+    return newest(chosen.getOrDefault(seat, Map.of()).get(name), one -> !one.isLocal);
+  }
+
+  private static Change newest(Change last, Predicate<Change> fits) {
+    Change change = last;
+    while (change != null && !fits.test(change)) {
+      change = change.earlier;
+    }
+    return change;
+  }
+
+  private static String valueOf(Change change) throws SQLException {
+    if (!change.isRead) {
+      throw new SQLException(change.name + " was replaced before it could be read");
+    }
+    return change.value;
+  }
+
+  private String read(String name, boolean exists) throws SQLException {
+    return lacksSnapshot() ? settings().show(name, exists) : settings().read(name);
+  }
+}

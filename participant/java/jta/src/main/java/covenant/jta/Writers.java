@@ -1,0 +1,42 @@
+package covenant.jta;
+
+import java.sql.SQLException;
+import java.util.List;
+
+/** Finds the branch that can commit without the coordinator, because all others have only read. */
+final class Writers {
+  private static final String HAS_WRITTEN = "SELECT pg_current_xact_id_if_assigned()";
+
+  private Writers() {}
+
+  /** The one that has changed rows, or null. The others may still have to be prepared. */
+  static PostgresBranch only(List<Branch> branches) {
+    if (!branches.stream().allMatch(PostgresBranch.class::isInstance)
+        || branches.stream().filter(one -> one.hasWritten).count() > 1) {
+      return null;
+    }
+    var writers =
+        branches.stream().map(PostgresBranch.class::cast).filter(Writers::hasWritten).toList();
+    return writers.size() == 1 ? writers.get(0) : null;
+  }
+
+  private static boolean hasWritten(PostgresBranch branch) {
+    try {
+      branch.checkStatements();
+      branch.hasWritten = branch.hasWritten || branch.query(HAS_WRITTEN).get(0) != null;
+      return branch.hasWritten;
+    } catch (SQLException | RuntimeException e) {
+      throw branch.explain(e);
+    }
+  }
+
+  /** Makes the checks of the proof, and makes its commit as durable as a prepared branch's. */
+  static void check(PostgresBranch writer) {
+    try {
+      writer.beforeProof();
+      writer.query("SELECT covenant_agent.prove('open', ?, 'never')", writer.identity);
+    } catch (SQLException | RuntimeException e) {
+      throw writer.explain(e);
+    }
+  }
+}
