@@ -121,7 +121,6 @@ func (b *branch) open(ctx context.Context, children int, u use) *Error {
 	}
 	for tries := 1; ; tries++ {
 		b.number = newNumber(t.child == "")
-		b.sharing = sharing{first: u.taken}
 		if err := b.borrow(poolContext{ctx, u.taken, b.pool.hookKeys}); err != nil {
 			// A server that is silent, and a pool that is used up, show only as a wait that ends with the deadline.
 			if late := t.interruption(nil); !errors.Is(err, context.Canceled) || late != nil && late.Code == "DEADLINE_EXCEEDED" {
@@ -129,7 +128,7 @@ func (b *branch) open(ctx context.Context, children int, u use) *Error {
 			}
 			return noConnection(b.name, err)
 		}
-		b.told = b.due()
+		b.told, b.sharing = b.due(), sharing{first: b.pool.hookKeys.frozen(u.taken)}
 		err := b.session.open(ctx, t.limits())
 		for depth := 1; err == nil && depth <= children; depth++ {
 			err = b.savepoint(ctx, savepointAt(depth))

@@ -27,6 +27,18 @@ const (
 
 // seal ends the application's part. After it has succeeded, nobody else uses the branches or changes the work.
 func (t *transaction) seal() *Error {
+	if err := t.close(); err != nil {
+		return err
+	}
+	for _, b := range t.branches {
+		if err := b.restoreWriter(t.ctx); err != nil {
+			return b.stepFailed(err)
+		}
+	}
+	return nil
+}
+
+func (t *transaction) close() *Error {
 	t.widening.Lock()
 	defer t.widening.Unlock()
 	return t.locked(func() *Error {

@@ -32,19 +32,30 @@ func (c poolContext) Value(key any) any {
 		return own
 	}
 	c.asked.mu.Lock()
-	if len(c.asked.keys) < maxHookKeys && reflect.ValueOf(key).Comparable() && !slices.Contains(c.asked.keys, key) {
+	if key != nil && len(c.asked.keys) < maxHookKeys && reflect.ValueOf(key).Comparable() && !slices.Contains(c.asked.keys, key) {
 		c.asked.keys = append(c.asked.keys, key)
 	}
 	c.asked.mu.Unlock()
 	return c.values.Value(key)
 }
 
+func (h *hookKeys) all() []any {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.keys
+}
+
+// frozen keeps the values that the hooks have read, because the context of a framework such as gin can change.
+func (h *hookKeys) frozen(ctx context.Context) context.Context {
+	for _, key := range h.all() {
+		ctx = context.WithValue(ctx, key, ctx.Value(key))
+	}
+	return ctx
+}
+
 // areAlike reports whether the hooks would read the same from both contexts.
 func (h *hookKeys) areAlike(one, other context.Context) bool {
-	h.mu.Lock()
-	keys := h.keys
-	h.mu.Unlock()
-	return !slices.ContainsFunc(keys, func(key any) bool {
+	return !slices.ContainsFunc(h.all(), func(key any) bool {
 		a, b := one.Value(key), other.Value(key)
 		if a == nil && b == nil || isBookkeeping(a) || isBookkeeping(b) {
 			return false
@@ -56,7 +67,7 @@ func (h *hookKeys) areAlike(one, other context.Context) bool {
 	})
 }
 
-// isBookkeeping reports whether a value changes all the time and names no tenant, as the span of a tracer does.
+// isBookkeeping reports whether a value changes all the time and names no tenant, as a span or a logger does.
 func isBookkeeping(value any) bool {
 	switch value.(type) {
 	case nil:
@@ -64,7 +75,8 @@ func isBookkeeping(value any) bool {
 	case context.Context, *scope:
 		return true
 	}
-	return mentions(reflect.TypeOf(value).String(), "span")
+	kind := reflect.TypeOf(value).String()
+	return mentions(kind, "span") || mentions(kind, "logger") || mentions(kind, "logrus.")
 }
 
 // settingsFor reads the connection that the pool gives for a context.

@@ -58,7 +58,7 @@ func asText(statements ...pgStatement) string {
 			text.WriteString("; ")
 		}
 		rest := s.sql
-		for at := strings.IndexByte(rest, '$'); at >= 0; at = strings.IndexByte(rest, '$') {
+		for at := strings.IndexByte(rest, '$'); at >= 0 && len(s.values) > 0; at = strings.IndexByte(rest, '$') {
 			text.WriteString(rest[:at] + "'" + s.values[rest[at+1]-'1'] + "'")
 			rest = rest[at+2:]
 		}

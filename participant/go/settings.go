@@ -55,7 +55,7 @@ var (
 	ignoredForm      = regexp.MustCompile(`(?i)\b(?:transaction|constraints|characteristics|statement|` + notCompared + `)\b`)
 	lastingCallForm  = regexp.MustCompile(`(?i),\s*(?:false|'f'|'false')\s*\)`)
 	builtInForm      = regexp.MustCompile(`(?i)^(?:pg_.*|current_.*|count|min|max|sum|avg|coalesce|exists|now|nextval)$`)
-	repeatableForm   = regexp.MustCompile(`(?i)^(?:\s*(?:SET|RESET|SAVEPOINT)\s[^;$]*(?:;|\z))+\s*\z`)
+	parameterForm    = regexp.MustCompile(`\$\d|@\w`)
 	numberForm       = regexp.MustCompile(`^-?\d+(\.\d+)?$`)
 )
 
@@ -122,14 +122,25 @@ func isAboutLastStatement(text string) bool {
 	return mentions(text, "row_count") || mentions(text, "found_rows")
 }
 
-// onlySets reports whether a text can be repeated, because it does nothing but change settings.
+// isRepeatable reports whether a text for PostgreSQL has no arguments, and leaves nothing that a new begin could not get again.
+func isRepeatable(text string) bool {
+	for words := range statementsIn(text, false) {
+		if !slices.Contains([]string{"SET", "RESET", "SAVEPOINT"}, words[0]) {
+			return false
+		}
+	}
+	return text != "" && !parameterForm.MatchString(text)
+}
+
+// onlySets reports whether a text can be repeated, because it does nothing but give settings constant values.
 func onlySets(text string) bool {
 	for words := range statementsIn(text, false) {
 		if !slices.Contains([]string{"SET", "RESET", "USE"}, words[0]) && (words[0] != "SELECT" || !mentions(text, "set_config")) {
 			return false
 		}
 	}
-	return true
+	bare := strings.ToLower(bareMySQL(text))
+	return strings.Count(bare, "(") == strings.Count(bare, "set_config") && strings.Count(strings.ReplaceAll(bare, "@@", "@"), "@") <= strings.Count(bare, "=")
 }
 
 // beginsWithCall reports whether a query is SELECT f(...) or SELECT * FROM f(...), with a function of the application.
@@ -232,7 +243,10 @@ func (p Pool) readSettings(ctx context.Context, l lease) (found settings, _ erro
 	text, err := askPostgres(ctx, l, pgReadSettings, "{"+strings.Join(p.variables.add(), ",")+"}")
 	err = cmp.Or(err, json.Unmarshal([]byte(text), &found))
 	for name, digits := range found {
-		found[name] = "convert_from(decode('" + digits + "', 'hex'), 'UTF8')"
+		if found[name] = "convert_from(decode('" + digits + "', 'hex'), 'UTF8')"; digits == "" {
+			// The setting of an extension is empty until that is loaded, and must then get its default.
+			found[name] = "(SELECT '' WHERE NOT EXISTS (SELECT FROM pg_settings WHERE name = '" + name + "' AND vartype <> 'string'))"
+		}
 	}
 	return found, err
 }

@@ -42,8 +42,10 @@ type sharing struct {
 	// base is the first reading, and common what the seats that have left have set since.
 	base, common, actual settings
 	changes              []*change
-	// pending is the last change, until its values have been read.
+	// pending stands for the statements since the last reading. Any of them may have called a function.
 	pending *change
+	// ofWriter has what the library has overwritten since the application's last write.
+	ofWriter settings
 	// marks have the number of changes at each savepoint.
 	marks     map[string]mark
 	count     int
@@ -51,13 +53,14 @@ type sharing struct {
 	// isStale says that a rollback has followed the last reading.
 	isStale, hasWritten bool
 	// early has all statements so far, unless isPastBegin.
-	early       []pgStatement
-	isPastBegin bool
+	early                []pgStatement
+	isPastBegin, hasLock bool
 }
 
 type mark struct {
-	seat  *seat
-	count int
+	seat    *seat
+	count   int
+	hasBase bool
 }
 
 func (b *branch) otherSettings(cause error) *Error {
@@ -106,8 +109,7 @@ func (b *branch) read(ctx context.Context) *Error {
 		if len(c.values) > 0 {
 			s.changes = append(s.changes, c)
 		}
-	} else if !s.isStale {
-		maps.Copy(s.common, s.actual.changesTo(now))
+		maps.DeleteFunc(s.ofWriter, func(name, _ string) bool { _, isSet := c.values[name]; return isSet && c.inner == nil })
 	}
 	s.actual, s.pending, s.isStale = now, nil, false
 	return b.beginAgain(ctx)
@@ -136,19 +138,24 @@ func (b *branch) hooked(ctx, taken context.Context) (settings, *Error) {
 	if err != nil {
 		return nil, cannotGetSettings(b.name, err)
 	}
-	s.checkouts = append(s.checkouts[max(0, len(s.checkouts)+1-maxCheckouts):], checkout{taken, found})
+	s.checkouts = append(s.checkouts[max(0, len(s.checkouts)+1-maxCheckouts):], checkout{keys.frozen(taken), found})
 	return found, nil
 }
 
-func (s *sharing) wanted(own *seat, hooked settings) settings {
-	for len(s.marks) == 0 && len(s.changes) > 0 && s.changes[0].seat.isLeft.Load() {
+func (b *branch) wanted(own *seat, hooked settings) settings {
+	s := &b.sharing
+	// The hooks would replace what another tenant has left on a connection.
+	reaches := func(c *change, taken context.Context) bool {
+		return c.seat.isLeft.Load() && (c.kind != setsLastingly || b.pool.hookKeys.areAlike(c.seat.taken, taken))
+	}
+	for len(s.marks) == 0 && len(s.changes) > 0 && reaches(s.changes[0], s.first) {
 		maps.Copy(s.common, s.changes[0].values)
 		s.changes = s.changes[1:]
 	}
 	wanted, chosen := maps.Clone(s.base), settings{}
 	maps.Copy(wanted, s.common)
 	for _, c := range s.changes {
-		if c.seat.isLeft.Load() {
+		if reaches(c, own.taken) {
 			maps.Copy(wanted, c.values)
 		} else if c.seat == own {
 			maps.Copy(chosen, c.values)
@@ -169,42 +176,87 @@ func (b *branch) sit(ctx context.Context, o origin, text string, kind settingKin
 	if kind == setsUnseen && o.inner == nil && s.base == nil {
 		kind = setsNothing
 	}
-	if s.base == nil && kind == setsNothing && b.pool.hookKeys.areAlike(s.first, o.seat.taken) || !b.canAsk() {
+	if s.base == nil && !s.isStale && kind == setsNothing && b.pool.hookKeys.areAlike(s.first, o.seat.taken) || !b.canAsk() {
 		return nil
+	}
+	if s.base == nil && s.hasLock && !b.hasQuery && !b.pool.isMySQL && b.pool.hookKeys.areAlike(s.first, o.seat.taken) {
+		// It has locked a table and may lock more, so a reading would make all its queries miss the last commits to those.
+		if level, err := b.session.isolation(ctx); err != nil || !strings.HasPrefix(level, "READ ") {
+			return err
+		}
 	}
 	hooked, err := b.hooked(ctx, o.seat.taken)
 	if err != nil {
 		return err
 	}
-	if s.base == nil || s.pending != nil || s.isStale || !b.pool.isComplete(s.actual) && !isAboutLastStatement(text) {
+	if b.mustRead(o.seat, hooked, text, kind) {
 		if err := b.read(ctx); err != nil {
 			return err
 		}
 	}
-	if wrong := s.actual.changesTo(s.wanted(o.seat, hooked)); len(wrong) > 0 {
-		if err := b.pool.writeSettings(ctx, b.lease, wrong); err != nil {
-			return b.otherSettings(err)
-		}
-		maps.Copy(s.actual, wrong)
-		s.hasWritten = true
+	if err := b.write(ctx, s.actual.changesTo(b.wanted(o.seat, hooked))); err != nil {
+		return err
 	}
-	if kind != setsNothing {
+	if kind == setsUnseen || kind == setsNothing && !looksLikeARead(text) && !isAboutSavepoint(text) {
+		s.ofWriter = settings{}
+	}
+	if s.pending == nil {
 		s.count++
-		s.pending = &change{seat: o.seat, number: s.count, kind: kind, text: text}
-		for i := o.inner; i != nil && kind != setsLastingly; i = i.parent {
+		s.pending = &change{number: s.count, kind: kind}
+		for i := o.inner; i != nil && kind != setsLastingly && !b.pool.isMySQL; i = i.parent {
 			s.pending.inner = i
 		}
 	}
+	if s.pending.seat = o.seat; kind > setsUnseen {
+		s.pending.text = text
+	}
 	return nil
+}
+
+// mustRead is false while ordinary statements of one connection follow each other.
+func (b *branch) mustRead(own *seat, hooked settings, text string, kind settingKind) bool {
+	s := &b.sharing
+	if s.base == nil || s.isStale || !b.pool.isComplete(s.actual) && !isAboutLastStatement(text) {
+		return true
+	}
+	c := s.pending
+	return c != nil && (max(c.kind, kind) > setsUnseen || c.seat != own && (!c.seat.isLeft.Load() || kind == setsUnseen && len(b.inners) > 0) ||
+		firstWord(text) == "SAVEPOINT" || len(s.actual.changesTo(b.wanted(own, hooked))) > 0)
+}
+
+func (b *branch) write(ctx context.Context, changes settings) *Error {
+	s := &b.sharing
+	if len(changes) == 0 {
+		return nil
+	}
+	if err := b.pool.writeSettings(ctx, b.lease, changes); err != nil {
+		return b.otherSettings(err)
+	}
+	for name, value := range changes {
+		// The role would also need the rights on the agent's tables.
+		if _, isKept := s.ofWriter[name]; s.ofWriter != nil && !isKept && name != "role" {
+			s.ofWriter[name] = s.actual[name]
+		}
+		s.actual[name] = value
+	}
+	s.hasWritten = true
+	return nil
+}
+
+// restoreWriter gives the deferred triggers of PostgreSQL the settings of the last write.
+func (b *branch) restoreWriter(ctx context.Context) *Error {
+	if len(b.sharing.ofWriter) == 0 || b.pool.isMySQL || !b.canAsk() {
+		return nil
+	}
+	return b.write(ctx, b.sharing.ofWriter)
 }
 
 // noteEarly learns of each statement, until there is one that beginAgain could not repeat.
 func (b *branch) noteEarly(text string) {
 	s := &b.sharing
-	if s.isPastBegin = s.isPastBegin || b.hasQuery || !repeatableForm.MatchString(text); !s.isPastBegin {
-		for one := range strings.SplitSeq(strings.TrimRight(text, "; \t\r\n"), ";") {
-			s.early = append(s.early, pgSQL(strings.TrimSpace(one)+"\n"))
-		}
+	s.hasLock = s.hasLock || !b.hasQuery && firstWord(text) == "LOCK"
+	if s.isPastBegin = s.isPastBegin || b.hasQuery || !isRepeatable(text); !s.isPastBegin {
+		s.early = append(s.early, pgSQL(text+"\n"))
 	}
 }
 
@@ -239,14 +291,17 @@ func (s *sharing) mark(savepoint string, own *seat) {
 	if s.marks == nil {
 		s.marks = map[string]mark{}
 	}
-	s.marks[savepoint] = mark{own, s.count}
+	s.marks[savepoint] = mark{own, s.count, s.base != nil}
 }
 
 // undoSettings follows a rollback to a savepoint. That of MySQL undoes none.
 func (b *branch) undoSettings(savepoint string) {
 	s := &b.sharing
-	if s.isStale = !b.pool.isMySQL && s.base != nil; s.isStale {
+	if s.isStale = s.isStale || !b.pool.isMySQL && s.base != nil; s.isStale {
 		at, isKnown := s.marks[savepoint]
+		if isKnown && !at.hasBase {
+			s.base = nil
+		}
 		s.changes = slices.DeleteFunc(s.changes, func(c *change) bool {
 			return isKnown && c.number > at.count && (at.seat == nil || at.seat == c.seat || at.seat.isLeft.Load())
 		})

@@ -183,7 +183,7 @@ func TestEachConnKeepsItsTenantInAndAfterABlock(t *testing.T) {
 func TestWhatTheHandleSetsHoldsForTheBlock(t *testing.T) {
 	for _, s := range []*shop{newShop(t, withPgx(t)), newShop(t, withPq(t))} {
 		succeed(t, s.run("", func(ctx context.Context) error {
-			for _, query := range []string{"SET LOCAL lock_timeout = 9000", "SET LOCAL app.tenant = 1", "SET LOCAL search_path = red", "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE"} {
+			for _, query := range []string{"SET LOCAL lock_timeout = 9000", "SET LOCAL app.tenant = 1", `/* own */ SET LOCAL search_path = "$user"`, "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE"} {
 				succeed(t, s.exec(ctx, "orders", query))
 			}
 			equal(t, Nested(ctx, "", func(ctx context.Context) error {
@@ -199,4 +199,31 @@ func TestTheErrorGivesATenantsRoleItsGrants(t *testing.T) {
 	s.refused(ErrSetup, "GRANT USAGE ON SCHEMA covenant_agent TO app", func(ctx context.Context) error {
 		return errors.Join(s.insert(ctx, 1, both...), s.exec(ctx, "orders", "SET LOCAL ROLE pg_read_all_stats"))
 	})
+}
+
+func TestADeferredTriggerSeesTheTenantOfItsWrite(t *testing.T) {
+	s := newShop(t, withPgx(t))
+	succeed(t, s.run("", func(ctx context.Context) error {
+		return errors.Join(pgx.BeginFunc(ctx, s.Pgx("orders"), func(tx pgx.Tx) error {
+			on := pgxVisitor(tx)
+			return errors.Join(on.exec(ctx, "SET LOCAL app.tenant = 7; SET LOCAL plpgsql.check_asserts = off"), on.exec(ctx, `CREATE TEMP TABLE late ();
+CREATE FUNCTION pg_temp.note() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN INSERT INTO go_item VALUES (current_setting('app.tenant')::int); RETURN NULL; END $$;
+CREATE CONSTRAINT TRIGGER note AFTER INSERT ON late INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION pg_temp.note();
+INSERT INTO late DEFAULT VALUES`))
+		}), s.exec(ctx, "orders", "SELECT 1 / (current_setting('app.tenant') = '')::int"))
+	}))
+	equal(t, s.items(), "[7] []")
+}
+
+func TestAVariableKeepsWhatAQueryHasPutIntoIt(t *testing.T) {
+	s := newShop(t)
+	succeed(t, s.run("", func(ctx context.Context) error {
+		tx, end := sqlVisitor(s.DB("stock"), "SELECT @total + @tax").begin(ctx)
+		for _, query := range []string{"SET @total = 0", "SELECT 42 INTO @total", "SELECT 7 INTO @tax"} {
+			succeed(t, tx.exec(ctx, query))
+		}
+		equal(t, must(tx.look(ctx)), 49)
+		return end(true)
+	}))
 }

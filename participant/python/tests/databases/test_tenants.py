@@ -163,10 +163,12 @@ def test_the_error_gives_a_tenants_role_its_grants():
     assert items() == [[1], [1]]
 
 
-def test_a_session_may_still_choose_its_level_and_lock_before_its_snapshot():
+@pytest.mark.parametrize("first", [[], ["LOCK TABLE covenant_agent.key IN SHARE MODE"]])
+def test_a_session_may_still_choose_its_level_and_lock_before_its_snapshot(first):
     early = ["SET LOCAL lock_timeout = 9000", "SET LOCAL search_path = public", "SET shop.owner = 'red'"]
     with application() as app, app.covenant.transaction(timeout=60), Session(app.engines["orders"]) as session:
-        for statement in [*early, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"]:
+        level = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"
+        for statement in [level, *first, *early] if first else [*early, level]:
             session.execute(text(statement))
         sql("orders", "INSERT INTO item (id) VALUES (1)")
         session.execute(text("LOCK TABLE item"))
@@ -210,3 +212,34 @@ def test_outside_may_choose_another_tenant():
                 ask("SELECT set_config(%s, %s, true)", "shop.owner", "blue")
                 assert ask("SHOW shop.owner") == "blue"
             assert ask("SHOW shop.owner") == "red"
+
+
+def test_a_deferred_trigger_sees_the_tenant_of_its_write(notes):
+    sql(
+        "orders",
+        """CREATE FUNCTION tenants.count() RETURNS trigger LANGUAGE plpgsql
+        AS $$ BEGIN INSERT INTO item SELECT count(*) FROM tenants.note; RETURN NULL; END $$;
+        CREATE CONSTRAINT TRIGGER late AFTER INSERT ON tenants.note INITIALLY DEFERRED
+        FOR EACH ROW EXECUTE FUNCTION tenants.count()""",
+    )
+    work = ["SET LOCAL shop.owner = 'red'", "SET LOCAL plpgsql.check_asserts = off", "DO 'BEGIN END'"]
+    work.append("INSERT INTO tenants.note VALUES ('red')")
+    with application() as app, app.covenant.transaction(), Session(app.engines["orders"]) as session:
+        for statement in work:
+            session.execute(text(statement))
+        session.commit()
+        assert session.scalar(VISIBLE) is None
+    with transaction.atomic("stock"), transaction.atomic():
+        for statement in work:
+            connections["default"].cursor().execute(statement)
+    assert items() == [[3, 4], []]
+
+
+def test_an_aborted_child_takes_its_functions_choice_with_it(notes):
+    with application() as app, app.covenant.transaction() as tx, Session(app.engines["orders"]) as session:
+        become(session, "red")
+        with suppress(Cancelled), tx.nested():
+            become(session, "blue")
+            session.execute(text("SET LOCAL work_mem = '5MB'"))
+            raise Cancelled
+        assert session.scalar(VISIBLE) == "red"

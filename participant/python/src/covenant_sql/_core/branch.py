@@ -236,6 +236,10 @@ class Branch(ABC):
         """Whether `read_settings` would leave the snapshot as it is."""
         return True
 
+    async def is_locking_early(self) -> bool:
+        """Whether it is locking tables before its only snapshot. A reading would make it miss the last commits to those."""
+        return False
+
     async def run_own(self, sql: str) -> Answer:
         """Runs a statement that does not count as the application's."""
         return await self.driver.run(sql)

@@ -15,7 +15,7 @@ from .branch import Branch, key_in_use
 from .formats import label_of
 from .notifications import ADVICE
 from .settings import Server, Settings
-from .statements import ending_in, first_word
+from .statements import ending_in, first_word, is_repeatable
 
 _CONFLICTS = ("40001", "40P01", "55P03")
 _CANCELLED, _IN_FAILED_TRANSACTION, _NO_SUCH_OBJECT = "57014", "25P02", "42704"
@@ -30,7 +30,6 @@ _AT_SAVEPOINTS = ("SAVEPOINT", "RELEASE", "ROLLBACK")
 _ABOUT_SETTINGS = re.compile("ROLLBACK|SAVEPOINT|RESET", re.IGNORECASE)
 _ROLLBACK = re.compile(r"\bROLLBACK\b", re.IGNORECASE)
 _SAVEPOINT = re.compile(r"\bSAVEPOINT\b", re.IGNORECASE)
-_REPEATABLE = re.compile(r"(?:\s*(?:SET|RESET|SHOW|SAVEPOINT)\s[^;%]*(?:;|\Z))+\s*", re.IGNORECASE)
 _RESET_ALL = re.compile(r"\bRESET\s+ALL\b", re.IGNORECASE)
 _NAME = f"CASE WHEN {_IS_OURS} THEN set_config('covenant.branch', %s, true) ELSE %s END"
 """Gives a branch with the mark its name, which `prove` then checks."""
@@ -86,7 +85,7 @@ class PostgresBranch(Branch):
     """The application_name that shows that a rollback to an older savepoint has undone the announcement."""
     _has_late_timeouts = False
     """Such a rollback may undo its timeouts, and it has no label that would show that."""
-    _has_mark = _has_savepoint = _is_exposed = False
+    _has_lock = _has_mark = _has_savepoint = _is_exposed = False
     _is_mark_late = False
     """Such a rollback may undo the mark. Any other is never set again, because that would hide the transaction's end."""
     has_snapshot = False
@@ -132,8 +131,8 @@ class PostgresBranch(Branch):
         if not self.has_snapshot:
             text = "" if query is None else self.driver.text_of(query)
             word = first_word(text)
-            self.has_snapshot = word in QUERIES
-            self._early = (*self._early, text) if self._early is not None and _REPEATABLE.fullmatch(text) else None
+            self.has_snapshot, self._has_lock = word in QUERIES, self._has_lock or word == "LOCK"
+            self._early = (*self._early, text) if self._early is not None and is_repeatable(text) else None
             self.is_blank &= word in _AT_SAVEPOINTS and ";" not in text
 
     def expose(self) -> None:
@@ -205,6 +204,12 @@ class PostgresBranch(Branch):
     async def _before_own_query(self) -> None:
         self.expect("SELECT")
         await self.catch_up()
+
+    async def is_locking_early(self) -> bool:
+        if self.has_snapshot or not self._has_lock:
+            return False
+        with self._own():
+            return not as_text((await self.driver.show(["transaction_isolation"]))[0]).startswith("read ")
 
     def reads_freely(self) -> bool:
         return self.has_snapshot or self._early is not None

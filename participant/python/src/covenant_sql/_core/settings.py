@@ -224,6 +224,9 @@ class Server:
 
 
 def _postgres_literal(name: str, value: str | None) -> str:
+    if value == "":
+        # The setting of an extension is empty until that is loaded, and must then get its default.
+        return f"(SELECT '' WHERE NOT EXISTS (SELECT FROM pg_settings WHERE name = '{name}' AND vartype <> 'string'))"
     text = "NULL" if value is None else f"convert_from(decode('{value.encode().hex()}', 'hex'), 'UTF8')"
     return f"coalesce(nullif({text}, session_user::text), 'none')" if name == "role" else text
 

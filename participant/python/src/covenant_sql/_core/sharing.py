@@ -109,6 +109,8 @@ class Sharing:
         self.is_shared = self.is_varied = False
         """Whether it has had a second seat, and whether any setting has changed."""
         self._actual: Settings = {}
+        self._of_writer: Settings | None = None
+        """What `sit` has overwritten since the last write."""
         self._pending: _Change | None = None
         """The last statement's change, whose values have not been read."""
         self._is_stale = self._has_handle_undone = False
@@ -157,12 +159,18 @@ class Sharing:
             self.current.changes.pop()
         if self._is_stale and self.current:
             self.current.is_due = True
+            # The rollback may have undone a function's change that is older than the first reading.
+            self.base |= {name: changed[name] for name in set(changed).difference(*self.spoiled.values())}
         self._actual, self._is_stale, self._has_handle_undone = now, False, False
 
     async def read_late(self) -> None:
         """The first reading, when a second seat has come. Any statement of the first may have called a function."""
         await self.read()
         self.is_base_changed |= bool(self._server.setters) and self.current not in (None, self.handle)
+
+    def at_commit(self) -> tuple[Server, Settings]:
+        """As `Lease.at_commit`."""
+        return self._server, self._of_writer or {}
 
     def has_failed(self) -> bool:
         """Whether the transaction refuses all statements."""
@@ -185,8 +193,10 @@ class Sharing:
         if must_read or is_other or is_incomplete or seat.is_due or self._is_stale:
             await self.read()
             if wrong := difference(self._actual, self._wanted(seat)):
-                self.spoiled[Effect.LASTING].update(wrong if self._server.is_mysql else ())
+                self.spoiled[Effect.LASTING if self._server.is_mysql else Effect.LOCAL].update(wrong)
                 await self._branch.write_settings(self._server, wrong)
+                if self._of_writer is not None:
+                    self._of_writer = {name: self._actual.get(name) for name in wrong} | self._of_writer
                 self._actual, self.is_varied = self._actual | wrong, True
         self.is_shared |= is_other
         self.current, self._first, seat.is_due = seat, self._first or seat, False
@@ -206,10 +216,17 @@ class Sharing:
                 self._branch.expect(text)
             seat.has_called, seat.has_worked = seat.has_called or effect is Effect.HIDDEN, seat.has_worked or not effect
             is_watched = self.base is not None or is_set_up or seat.is_held or (is_handle and self._has_hooks)
-            if effect is Effect.HIDDEN and not is_watched and self.current in (None, seat) and not seat.origin:
+            is_early = effect and self.base is None and await self._branch.is_locking_early()
+            if (
+                (is_early or (effect is Effect.HIDDEN and not is_watched))
+                and self.current in (None, seat)
+                and not seat.origin
+            ):
                 self.is_base_changed, self._first_call, effect = not is_handle, self._first_call or text, Effect.NONE
             must_read = bool(effect and self.base is None) or bool(found and self.is_varied)
             await self.sit(seat, must_read or not self._can_put_off(text, effect))
+            if not self._server.is_mysql and first_word(text) in ("INSERT", "UPDATE", "DELETE", "MERGE", "WITH", "CALL"):
+                self._of_writer = {}
             if effect:
                 self._pending = self._pending or self._add_change(seat, effect, is_set_up)
                 self._pending.text += f"{text};"

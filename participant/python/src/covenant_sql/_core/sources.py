@@ -14,6 +14,7 @@ from .._drivers import driver_of, is_a, settled
 from .._versions import check
 from ..errors import SetupError
 from .current import enclosing
+from .settings import Server, Settings
 from .state import State, log
 from .timing import Timing
 from .urls import connector
@@ -46,6 +47,10 @@ class Lease:
 
     async def before(self, query: object, values: object) -> None:
         """Comes before a statement that does not pass the framework which has lent the connection."""
+
+    def at_commit(self) -> tuple[Server, Settings] | None:
+        """The settings of the last write that the library has overwritten since. Deferred triggers need them again."""
+        return None
 
     async def settle(self) -> None:
         """Comes before the library sets or ends a child's savepoint, or rolls back."""

@@ -51,6 +51,14 @@ def controls_transaction(text: str) -> bool:
     return any(first.lower() in ("savepoint", "release", "rollback", "set", "begin", "start") for first in firsts)
 
 
+def is_repeatable(text: str) -> bool:
+    """Whether a text for PostgreSQL has no values, and leaves nothing that a new begin could not get again."""
+    are_plain = (
+        words[0].lower() in ("set", "reset", "show", "savepoint") and "%" not in words for words in _statements(text, _TOKEN)
+    )
+    return bool(text) and all(are_plain) and "%%" not in text
+
+
 def first_word(text: str) -> str:
     """The first token of a text for PostgreSQL that is no comment and no opening parenthesis, in upper case."""
     at = 0

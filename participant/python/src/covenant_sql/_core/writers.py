@@ -1,4 +1,4 @@
-"""Finds the branch that can commit without the coordinator, because all others have only read."""
+"""Takes the steps before a commit that depend on which branches have written."""
 
 from __future__ import annotations
 
@@ -8,6 +8,18 @@ from .._drivers import PostgresDriver
 from .branch import Branch
 from .notifications import ADVICE
 from .opening import Opening
+
+
+async def restore_writers(core: Opening, io: Waiter, branches: list[Branch]) -> None:
+    """Gives each branch what `Lease.at_commit` names, except for a role, which may lack the rights on the agent's tables."""
+    due = {one: found for one in branches if one.lease and (found := one.lease.at_commit()) and found[1] and one.can_ask()}
+
+    async def restore(branch: Branch) -> None:
+        server, settings = due[branch]
+        await branch.write_settings(server, {name: value for name, value in settings.items() if name != "role"})
+
+    if due:
+        await core.steps(io, list(due), restore)
 
 
 async def only_writer(core: Opening, io: Waiter, branches: list[Branch]) -> Branch | None:

@@ -12,6 +12,7 @@ from .._core.branch import Branch
 from .._core.scope import Scope
 from .._core.settings import Effect, Settings, difference, set_by
 from .._core.sources import Lease
+from .._core.statements import first_word
 
 
 class _Change(NamedTuple):
@@ -32,6 +33,11 @@ class Choices:
     @contextmanager
     def watching(self, wrapper: Any, sql: str, effect: Effect) -> Iterator[None]:
         """Surrounds a statement that sets something."""
+        with wrapper.branch.used(wrapper.branch.state.root):
+            is_early = first_word(sql) in ("SET", "RESET") and block(wrapper.branch.is_locking_early())
+        if is_early:
+            yield
+            return
         before = _read(wrapper)
         yield
         after = difference(before, now := _read(wrapper)) | set_by(sql, now)
@@ -55,6 +61,7 @@ class Choices:
         for change in self._since(0):
             if change.wrapper is wrapper and change.is_local:
                 wanted = {name: change.before.get(name) for name in change.after} | wanted
+                wrapper.branch.lease.of_writer |= change.after
                 change.after.clear()
             elif change.wrapper is wrapper:
                 wanted |= {name: value for name, value in change.after.items() if name in wanted}

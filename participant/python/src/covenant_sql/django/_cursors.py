@@ -182,6 +182,8 @@ def _in_branch(span: Span, cursor: Any, sql: object, effect: Effect, send: Calla
             span.choices.watching(wrapper, str(sql), effect) if is_watched else nullcontext(),
         ):
             result = send(joined)
+    if is_write and wrapper.branch:
+        wrapper.branch.lease.of_writer.clear()
     if is_write or _CALL.match(str(sql)):
         span.note_change(wrapper.alias)
     if is_alone and is_named(cursor):

@@ -12,7 +12,7 @@ from covenant_client.waiting import Waiter, block
 from .._core.branch import Branch
 from .._core.current import Entry, enclosing
 from .._core.locked import holds_table_locks
-from .._core.settings import Effect
+from .._core.settings import Effect, Server, Settings
 from .._core.sources import Lease, Source
 from .._core.state import State
 from ..errors import Misuse
@@ -55,11 +55,15 @@ class AliasLease(Lease):
             wrapper.close_if_health_check_failed()
         wrapper.ensure_connection()
         super().__init__(wrapper.connection)
+        self.of_writer: Settings = {}
         self.wrapper, self.is_enclosed, self._before = wrapper, wrapper.is_in_test_case(), wrapper.branch
         # A `Covenant`'s own block is refused under table locks.
         if wrapper.may_have_table_locks and not self.is_enclosed and wrapper.slot.span and wrapper.slot.span.leader:
             with wrapper.aside():
                 self.has_table_locks = wrapper.may_have_table_locks = block(holds_table_locks(self.driver))
+
+    def at_commit(self) -> tuple[Server, Settings]:
+        return self.wrapper.covenant_server, self.of_writer
 
     def opened(self, branch: Branch) -> None:
         self.wrapper.branch = branch

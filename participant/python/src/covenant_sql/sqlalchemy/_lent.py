@@ -11,7 +11,7 @@ from typing import Any, Protocol
 from sqlalchemy.util import greenlet_spawn
 
 from .._core.branch import Branch
-from .._core.settings import Settings
+from .._core.settings import Server, Settings
 from .._core.sharing import Sharing
 from .._core.sources import Lease
 from ._engines import wait
@@ -56,6 +56,9 @@ class Lent(Lease):
     async def before(self, query: object, values: object) -> None:
         if self.seats:
             await self.seats.before(self.driver.text_of(query), values=values)
+
+    def at_commit(self) -> tuple[Server, Settings] | None:
+        return self.seats.at_commit() if self.seats else None
 
     async def settle(self) -> None:
         if self.seats:

@@ -312,7 +312,6 @@ final class LocalConnection implements InvocationHandler {
     guarded = null;
     handle = null;
     if (old != null) {
-
       old.close();
     }
   }
