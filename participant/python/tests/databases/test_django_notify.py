@@ -74,7 +74,7 @@ def test_all_modes_agree(jobs, mode, first, other, more, commits):
     with test_mode() if mode == "test mode" else nullcontext():
         view()
     sql("orders", "NOTIFY job, 'last'")
-    assert next(jobs.notifies(timeout=30)).payload == ("" if commits and not more else "last")
+    assert next(jobs.notifies()).payload == ("" if commits and not more else "last")
     assert len(sql("orders", "SELECT id FROM item")) == commits
 
 

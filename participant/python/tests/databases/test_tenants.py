@@ -201,7 +201,7 @@ def test_listeners_that_choose_no_tenant_do_no_harm():
         assert len(seen) == 2
 
 
-def test_outside_may_choose_another_tenant():
+def test_djangos_outside_may_choose_another_tenant():
     def ask(statement, *values):
         return connections["default"].cursor().execute(statement, values).fetchone()[0]
 
@@ -214,7 +214,7 @@ def test_outside_may_choose_another_tenant():
             assert ask("SHOW shop.owner") == "red"
 
 
-def test_a_deferred_trigger_sees_the_tenant_of_its_write(notes):
+def test_a_deferred_trigger_sees_the_tenant_of_its_write_also_in_django(notes):
     sql(
         "orders",
         """CREATE FUNCTION tenants.count() RETURNS trigger LANGUAGE plpgsql
