@@ -16,7 +16,7 @@ from .._drivers import Answer, MysqlDriver, as_text, settled
 from ..errors import Conflict, Error, Misuse, SetupError, Unknown, causes_of, marked
 from .branch import Branch, key_in_use
 from .formats import NO_LOG
-from .statements import may_have_several_results, only_mysql_statement, without_mysql_literals
+from .statements import first_word, may_have_several_results, only_mysql_statement, without_mysql_literals
 from .temporary import Statements
 
 AGENT_TABLES = frozenset(f"covenant_{name}" for name in ("identity", "key", "mark", "proof", "session"))
@@ -68,6 +68,7 @@ class MysqlBranch(Branch):
     _has_fences: bool | None = None
     """It is None until they were tried."""
     _is_serializable: bool | None = None
+    _fenced_in = ""
     _sql = ""
     """The application's last statement."""
     _has_earlier_answer = False
@@ -81,6 +82,7 @@ class MysqlBranch(Branch):
     """The session's own value and ours, for each timeout that was lowered."""
 
     async def run_own(self, sql: str) -> Answer:
+        await self._before_use(sql)
         self._is_own = True
         try:
             return await self.driver.run(sql)
@@ -172,15 +174,23 @@ class MysqlBranch(Branch):
                 await self.run_own(f"INSERT INTO covenant_session VALUES {rows}")
                 self._has_fences = True
 
+    async def _before_use(self, sql: str) -> None:
+        """The fences must be deleted where they are, also after the application has selected a tenant's database."""
+        if self._has_fences and not self._fenced_in and first_word(sql) == "USE":
+            self._fenced_in = f"`{as_text((await self.run_own('SELECT DATABASE()')).rows[0][0]).replace('`', '``')}`."
+
     def _fence_ids(self) -> list[str]:
         """They differ for each branch, because a prepared one keeps its rows locked while its connection serves others."""
         return [f"{str(self.xa_id)[:-1]}!", f"{self.xa_id}~"]
 
     async def _delete_session_rows(self) -> None:
+        # MySQL checks the rights on an alias in the selected database.
+        table = f"{self._fenced_in}covenant_session"
+        target = f"{table} FROM {table}" if self._fenced_in else f"s FROM {table} AS s"
         # For a list of ids, MySQL scans the connection's rows and locks the gaps between them.
         for id in self._fence_ids() * bool(self._has_fences) + [str(self.xa_id)] * self._has_session_row:
             own_row = f"connection_id = {_OWN_ID} AND xa_id = '{id}'"
-            await self.run_own(f"DELETE s FROM covenant_session AS s FORCE INDEX (PRIMARY) WHERE {own_row}")
+            await self.run_own(f"DELETE {target} FORCE INDEX (PRIMARY) WHERE {own_row}")
         self._has_session_row = self._has_fences = False
 
     async def before_query(self, sql: str) -> str | None:
@@ -191,6 +201,7 @@ class MysqlBranch(Branch):
             self._sql = "DO 0"
             return self._sql
         await self.catch_up()
+        await self._before_use(sql)
         if _SAVEPOINT.fullmatch(sql):
             await self._fence()
         if self.state.is_called and self.driver.is_mariadb() and _SHARED_LOCK.search(sql):

@@ -111,7 +111,8 @@ class CovenantMixin(_Base):
         self.slot.wrappers.add(self)
         self._watch_commands()
         _cursors.install()
-        self.is_aside, self.covenant_attributes = False, (vars(self).keys() - before) | vars(CovenantMixin).keys()
+        self.is_aside = False
+        self.covenant_attributes = (vars(self).keys() - before) | vars(CovenantMixin).keys()
         if self.slot.span and self.alias in connections.settings:
             self.slot.span.levels.add(self.alias)
 
