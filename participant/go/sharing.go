@@ -255,7 +255,7 @@ func (b *branch) restoreWriter(ctx context.Context) *Error {
 func (b *branch) noteEarly(text string) {
 	s := &b.sharing
 	s.hasLock = s.hasLock || !b.hasQuery && firstWord(text) == "LOCK"
-	if s.isPastBegin = s.isPastBegin || b.hasQuery || !isRepeatable(text); !s.isPastBegin {
+	if s.isPastBegin = s.isPastBegin || b.hasQuery || b.isUnread || !isRepeatable(text); !s.isPastBegin {
 		s.early = append(s.early, pgSQL(text+"\n"))
 	}
 }

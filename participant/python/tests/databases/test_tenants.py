@@ -1,6 +1,7 @@
 """A statement has the settings of its own connection. test_differential.py tries random programs."""
 
 import asyncio
+import io
 from contextlib import nullcontext, suppress
 
 import pytest
@@ -243,3 +244,15 @@ def test_an_aborted_child_takes_its_functions_choice_with_it(notes):
             session.execute(text("SET LOCAL work_mem = '5MB'"))
             raise Cancelled
         assert session.scalar(VISIBLE) == "red"
+
+
+@pytest.mark.parametrize("way", ["copy_from", "the driver's connection"])
+def test_a_reading_of_the_settings_loses_no_write_that_had_no_text(way):
+    engine = create_engine(url_for("psycopg2"))
+    with manage(Covenant(COORDINATOR, {"orders": engine})).transaction() as tx, Session(engine) as session:
+        raw = session.execute(text("SHOW search_path")).cursor.connection
+        cursor = (tx.connection("orders") if way == "copy_from" else raw).cursor()
+        cursor.copy_from(io.StringIO("1\t0\n"), "item")
+        session.execute(text("SET LOCAL shop.owner = 'red'"))
+    engine.dispose()
+    assert items() == [[1], []]

@@ -93,9 +93,11 @@ class Guarded:
                 if not self._branch.is_async:
                     block(self._branch.check_late_mark())
                 self._branch.open_blocks.add(self._target)
-            elif self._branch.is_blank and name not in _LOCKLESS_METHODS and not self._branch.is_async:
+            elif not self._branch.has_snapshot and name not in _LOCKLESS_METHODS and not self._branch.is_async:
+                was_blank = self._branch.is_blank
                 self._branch.expect(None)
-                block(self._branch.make_ready())
+                if was_blank:
+                    block(self._branch.make_ready())
             result = getattr(self._target, name)(*arguments, **named)
             if name == "cursor" and is_a(result, "aiomysql.utils._ContextManager"):
                 return _AwaitableCursor(self._branch, self._scope, result._coro.result(), False)
@@ -129,7 +131,7 @@ class Guarded:
                     await self._branch.before_plain(query, values)
                 elif name in ("__aenter__", "__anext__"):
                     await self._branch.make_ready()
-                elif self._branch.is_blank and (name == "cursor" or name not in _LOCKLESS_METHODS):
+                elif not self._branch.has_snapshot and (name == "cursor" or name not in _LOCKLESS_METHODS):
                     # Only asyncpg's cursor() is awaited here, and it runs a query.
                     self._branch.expect(query if name == "cursor" else None)
                     await self._branch.make_ready()

@@ -216,7 +216,8 @@ class PostgresBranch(Branch):
 
     async def read_settings(self, server: Server) -> Settings:
         found = await super().read_settings(server)
-        if self.has_snapshot or self._early is None:
+        # A new begin must lose no write, even one that went past the library.
+        if self.has_snapshot or self._early is None or await self.may_have_written():
             self.expect("SELECT")
             return found
         # The application may still choose its level or lock a table, so the transaction begins again without a snapshot.
