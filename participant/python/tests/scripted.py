@@ -55,14 +55,15 @@ def refuse(code: grpc.StatusCode, reason: str, domain: str = "covenant", **metad
 class Scripted(grpc.GenericRpcHandler):
     """Answers each method from its script, whose last reply repeats. Other methods go to `upstream`, if there is one."""
 
-    def __init__(self, upstream: str = "", port: int = 0) -> None:
+    def __init__(self, upstream: str = "", port: int = 0, tls: grpc.ServerCredentials | None = None) -> None:
         self.scripts: dict[str, list[Reply]] = {}
         self.requests: dict[str, list[bytes]] = defaultdict(list)
         self._paths: dict[str, str] = {}
         self._upstream = grpc.insecure_channel(upstream.removeprefix("http://")) if upstream else None
         self._server = grpc.server(ThreadPoolExecutor(16), [self])
-        self.port = self._server.add_insecure_port(f"127.0.0.1:{port}")
-        self.url = f"http://127.0.0.1:{self.port}"
+        address = f"127.0.0.1:{port}"
+        self.port = self._server.add_secure_port(address, tls) if tls else self._server.add_insecure_port(address)
+        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.port}"
         self._server.start()
 
     def play(self, method: str, *replies: Reply) -> None:

@@ -65,7 +65,8 @@ class _Connection:
 
     def __init__(self, dialer: Dialer, keep_alive_ms: int) -> None:
         self._stack, self._lock, self._calls, self._must_close = ExitStack(), threading.Lock(), 0, False
-        self.channel = self._stack.enter_context(dialer.connect(keep_alive_ms))
+        connecting = dialer._connect(keep_alive_ms, is_busy=lambda: self._calls > 0, retire=self.retire)
+        self.channel = self._stack.enter_context(connecting)
         process.wait_while(lambda: self._state(connect=True) in (_State.IDLE, _State.CONNECTING), CONNECT_TIMEOUT_S)
         if self._is_retired:
             self.retire()
@@ -204,7 +205,7 @@ class Link:
                     refusal, why = self._failed(connection, error), f"{error.code().name}: {error.details()}"
                     is_wrong_server = refusal is None and error.code() is _Code.UNIMPLEMENTED
                 except ValueError as error:
-                    # The dialer has closed the channel, because the server is no longer trusted.
+                    # The dialer has closed the channel, because the server is no longer trusted or has a successor.
                     connection.retire()
                     why = str(error)
                 finally:

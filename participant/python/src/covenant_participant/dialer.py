@@ -6,11 +6,11 @@ import random
 import re
 import socket
 import ssl
-import sys
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from functools import partial
 
 import grpc
 from cryptography import x509
@@ -28,6 +28,8 @@ KEEP_ALIVE_TIMEOUT_MS = 3_000
 """How long the answer to a ping may take before the session counts as dead."""
 HANDSHAKE_TIMEOUT_S = 3
 """How long the server may take to accept a connection, and to show its certificate."""
+SILENCE_S = 1.0
+"""How long a server may leave a health check unanswered before a search for its successor begins."""
 EXPIRY_WARNING_S = 14 * 86_400
 """The coordinator warns of a connected peer whose certificate expires within this time."""
 
@@ -56,7 +58,8 @@ _CAUSES = {
 class Dialer:
     """Connects to the coordinator at https://HOST:PORT or http://HOST:PORT. Credentials default to the environment.
 
-    For a cluster, give its addresses separated by commas, or a name that resolves to all of them. It connects to the owner.
+    For a cluster, give its addresses separated by commas, a name that resolves to all of them, or the address of a TCP
+    load balancer. It connects to the owner.
     """
 
     def __init__(self, coordinator: str, credentials: Credentials | None = None) -> None:
@@ -68,6 +71,8 @@ class Dialer:
             shown = "with a login" if "@" in coordinator else repr(coordinator)
             raise ValueError(f"the coordinator {shown} is not {forms}")
         self._is_cluster, self._last_target, self._was_refused = len(self._targets) > 1, "", False
+        self._dialed_at: float | None = None
+        self._successors: list[search.Line] = []
         self._credentials = (credentials or Credentials()) if scheme == "https" else None
         if self._credentials and not self._credentials.current.ca:
             way_out = "set --tls-dir (COVENANT_TLS_DIR) to a directory from `covenant pki issue ROLE NAME`"
@@ -78,100 +83,199 @@ class Dialer:
 
     def pause_s(self, usual_s: float) -> float:
         """The pause before the next `connect`: `usual_s`, or at most 0.1 s if a takeover may help."""
-        return min(usual_s, search.POLL_S * random.uniform(1, 2)) if self._is_cluster and not self._was_refused else usual_s
+        if not self._is_cluster or self._was_refused:
+            return usual_s
+        # The pause only keeps attempts apart, so the time since the last one began counts.
+        passed_s = time.monotonic() - self._dialed_at if self._dialed_at else 0
+        return min(usual_s, max(0, search.POLL_S * random.uniform(1, 2) - passed_s))
+
+    def connect(self, keep_alive_ms: int = KEEP_ALIVE_MS) -> AbstractContextManager[grpc.Channel]:
+        """A channel. Raises `SecurityError` or `ConnectionError`.
+
+        It closes when the server is no longer trusted, when the server is silent and another has taken over, and when the
+        credentials name someone else. Let a failed call's error leave the `with` block: the next channel goes to the owner.
+        """
+        return self._connect(keep_alive_ms, must_search=self._dialed_at is not None)
 
     @contextmanager
-    def connect(self, keep_alive_ms: int = KEEP_ALIVE_MS) -> Iterator[grpc.Channel]:
-        """A channel, which closes when the server is no longer trusted. Raises `SecurityError` or `ConnectionError`.
-
-        Let a failed call's error leave the `with` block: after NOT_OWNER, the next channel goes to the owner.
-        """
+    def _connect(
+        self,
+        keep_alive_ms: int,
+        must_search: bool = True,
+        is_busy: Callable[[], bool] = lambda: True,
+        retire: Callable[[], None] | None = None,
+    ) -> Iterator[grpc.Channel]:
+        """A user who counts its calls gives `is_busy`, and `retire`, which leaves the block once they have ended."""
         process.start_grpcio(process.has_gevent())
-        if not self._is_cluster:
-            # One address of each family is one machine, such as localhost.
-            families = [":" in ip for ip in search.resolve(self._targets[0])]
-            self._is_cluster = len(families) > len(set(families))
-        member = (self._targets[0], "")
-        if self._is_cluster:
-            member = search.Search(self._targets, self._open).run(self._last_target)
-        self._last_target, self._was_refused = member[0], False
+        self._dialed_at = time.monotonic()
+        line, ended = self._take_successor() or self._find(keep_alive_ms, must_search), threading.Event()
+        # A certificate may have been revoked during the search.
+        while line.files is not self._files():
+            line.close()
+            line = self._find(keep_alive_ms, must_search)
+        self._last_target, self._was_refused = line.target, False
         try:
-            with self._open(member, keep_alive_ms) as channel:
-                yield channel
+            search.start(self._watch_silence, line, ended, is_busy, keep_alive_ms)
+            if line.files:
+                search.start(self._watch_files, line, ended, retire)
+            yield line.channel
         except grpc.RpcError as error:
             self.failed(error)
             raise
+        except ValueError:
+            # grpcio raises this for a call on a channel that is closed.
+            if ended.is_set():
+                raise ConnectionError(f"the connection to {self} was closed; the log says why") from None
+            raise
+        finally:
+            ended.set()
+            line.close()
 
     def failed(self, error: grpc.RpcError) -> None:
         """Takes note of a failed call, for a user of `connect` whose errors do not leave the `with` block."""
         if (hint := search.named_owner(error)) is not None:
             self._is_cluster, self._last_target = True, hint or self._last_target
-        self._was_refused = error.code() != grpc.StatusCode.UNAVAILABLE
+        self._was_refused = error.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED)
 
-    @contextmanager
-    def _open(self, member: search.Member, keep_alive_ms: int = KEEP_ALIVE_MS) -> Iterator[grpc.Channel]:
+    def _find(self, keep_alive_ms: int, must_search: bool) -> search.Line:
+        if not self._is_cluster:
+            # One address of each family is one machine, such as localhost.
+            families = [":" in ip for ip in search.resolve(self._targets[0])]
+            self._is_cluster = len(families) > len(set(families))
+        if must_search or self._is_cluster:
+            asking = self._search(keep_alive_ms, self._is_cluster)
+            line = asking.run(self._last_target)
+            self._is_cluster |= asking.is_cluster
+            if line:
+                return line
+        # If no member has answered, this connection reports why.
+        member, files = (self._targets[0], ""), self._files()
+        return self._open(files, keep_alive_ms, member, _fetch_checked(files, member))
+
+    def _files(self) -> Snapshot | None:
+        return self._credentials.current if self._credentials else None
+
+    def _search(self, keep_alive_ms: int, is_cluster: bool) -> search.Search:
+        files = self._files()
+        fetch, connect = partial(_fetch_checked, files), partial(self._open, files, keep_alive_ms)
+        return search.Search(self._targets, fetch, connect, is_cluster)
+
+    def _take_successor(self) -> search.Line | None:
+        with suppress(IndexError):
+            return self._successors.pop()
+        return None
+
+    @staticmethod
+    def _open(
+        files: Snapshot | None, keep_alive_ms: int, member: search.Member, checked: set[x509.Certificate]
+    ) -> search.Line:
         options: list[tuple[str, int | str]] = [*_OPTIONS, ("grpc.keepalive_time_ms", keep_alive_ms)]
         name, ip = member
         address = name
         if ip:
             options += [("grpc.default_authority", name), ("grpc.ssl_target_name_override", name)]
             address = (f"[{ip}]:" if ":" in ip else f"{ip}:") + address.rpartition(":")[2]
-        if self._credentials is None:
+        if files is None:
             # grpcio would send even loopback to `http_proxy`, which is another machine.
             if search.is_this_machine(address):
                 options.append(("grpc.enable_http_proxy", 0))
-            with _closing(grpc.insecure_channel(address, options)) as channel:
-                yield channel
-            return
-        files = self._credentials.current
-        server = _fetch_certificate(name, files, ip)
-        if (roles := files.identify(server).names) and "coordinator" not in roles:
-            why = f"{name} has the role {', '.join(roles)}, not coordinator; check the address, and that server's --tls-dir"
-            raise SecurityError("WRONG_ROLE", why)
-        # The channel trusts only the certificate that was just checked.
-        tls = grpc.ssl_channel_credentials(server.public_bytes(Encoding.PEM), files.key or None, files.chain or None)
+            return search.Line(name, grpc.insecure_channel(address, options))
+        # The channel trusts only the certificates that were just checked at this address.
+        servers = frozenset(checked)
+        roots = b"".join(server.public_bytes(Encoding.PEM) for server in servers)
+        tls = grpc.ssl_channel_credentials(roots, files.key or None, files.chain or None)
         if files.token:
             tls = grpc.composite_channel_credentials(tls, grpc.access_token_call_credentials(files.token))
-        ended = threading.Event()
-        # No proxy: the channel must take the same way as the handshake above.
-        with _closing(grpc.secure_channel(address, tls, [*options, ("grpc.enable_http_proxy", 0)])) as channel:
-            threading.Thread(target=self._watch, args=(channel, server, files, ended), daemon=True).start()
-            try:
-                yield channel
-            except ValueError:
-                # grpcio raises this for a call on a channel that is closed.
-                if ended.is_set():
-                    raise ConnectionError(f"the connection to {self} was closed; the log says why") from None
-                raise
-            finally:
-                ended.set()
+        # No proxy: the channel must take the same way as the handshakes that fetched them.
+        return search.Line(
+            name, grpc.secure_channel(address, tls, [*options, ("grpc.enable_http_proxy", 0)]), files, servers
+        )
 
-    def _watch(self, channel: grpc.Channel, server: x509.Certificate, first: Snapshot, ended: threading.Event) -> None:
-        assert self._credentials is not None
+    def _drop(self, line: search.Line, ended: threading.Event, why: object) -> None:
+        log.warning("closing the connection to %s: %s", self, why)
+        ended.set()
+        line.close()
+
+    def _watch_files(self, line: search.Line, ended: threading.Event, retire: Callable[[], None] | None) -> None:
+        assert self._credentials and line.files
         try:
             while not ended.wait(POLL_S):
                 files = self._credentials.current
-                files.identify(server)
-                if first.authorities - files.authorities and not is_issued_by(server, files.authorities):
-                    raise SecurityError("UNKNOWN_AUTHORITY", "an authority was removed from ca.crt")
-                if first.chain and first.chain != files.chain:
-                    shown = x509.load_pem_x509_certificate(first.chain)
-                    if shown.not_valid_after_utc.timestamp() - time.time() < EXPIRY_WARNING_S:
-                        raise SecurityError("CERTIFICATE_EXPIRING", "connecting again with the renewed certificate")
+                # grpcio does not say which of its trusted certificates the channel has met, so all must stay good.
+                for server in line.servers:
+                    files.identify(server)
+                    if line.files.authorities - files.authorities and not is_issued_by(server, files.authorities):
+                        raise SecurityError("UNKNOWN_AUTHORITY", "an authority was removed from ca.crt")
+                if why := _why_outdated(line.files, files):
+                    if retire:
+                        retire()
+                    else:
+                        self._drop(line, ended, why)
         except SecurityError as error:
-            log.warning("closing the connection to %s: %s", self, error)
-            ended.set()
-            channel.close()
+            self._drop(line, ended, error)
+
+    def _watch_silence(
+        self, line: search.Line, ended: threading.Event, is_busy: Callable[[], bool], keep_alive_ms: int
+    ) -> None:
+        """Leaves a frozen owner as soon as another serves, which may be seconds before a keep-alive ping times out."""
+        answered, has_no_health = threading.Event(), threading.Event()
+
+        def ask() -> None:
+            try:
+                search.is_serving(line, None)
+            except (grpc.RpcError, ValueError):
+                has_no_health.set()
+            answered.set()
+
+        while not ended.wait(keep_alive_ms / 4000) and not has_no_health.is_set():
+            if not is_busy() or not (call := process.begin_call()):
+                continue
+            with closing(call):
+                answered.clear()
+                search.start(ask)
+                answered.wait(SILENCE_S)
+                while not answered.is_set() and not ended.is_set():
+                    asking = self._search(keep_alive_ms, is_cluster=True)
+                    if not (found := asking.run("")):
+                        continue
+                    # A server that was only slow answers on both connections.
+                    if found is asking.owner and not answered.wait(search.POLL_S / 2):
+                        self._successors.append(found)
+                        self._drop(line, ended, "it is silent, and the owner answers on another connection")
+                        process.wait_while(lambda: self._successors, SILENCE_S)
+                        found = self._take_successor()
+                    if found:
+                        found.close()
 
 
-@contextmanager
-def _closing(channel: grpc.Channel) -> Iterator[grpc.Channel]:
-    try:
-        yield channel
-    finally:
-        # Under gevent, grpcio would wait for a thread that the exiting interpreter has stopped.
-        if not sys.is_finalizing():
-            channel.close()
+def _why_outdated(first: Snapshot, now: Snapshot) -> object:
+    """Why a connection that was made with `first` must make way for a new one. A mere renewal is no reason."""
+    if first.token != now.token or (first.chain != now.chain and _identities(first) != _identities(now)):
+        return "connecting again with the changed certificate or token"
+    if first.chain and first.chain != now.chain:
+        shown = x509.load_pem_x509_certificate(first.chain)
+        if shown.not_valid_after_utc.timestamp() - time.time() < EXPIRY_WARNING_S:
+            return SecurityError("CERTIFICATE_EXPIRING", "connecting again with the renewed certificate")
+    return None
+
+
+def _identities(files: Snapshot) -> set[str]:
+    with suppress(ValueError, x509.ExtensionNotFound):
+        names = x509.load_pem_x509_certificate(files.chain).extensions.get_extension_for_class(x509.SubjectAlternativeName)
+        return set(names.value.get_values_for_type(x509.UniformResourceIdentifier))
+    return set()
+
+
+def _fetch_checked(files: Snapshot | None, member: search.Member) -> set[x509.Certificate]:
+    """The certificate of the coordinator that answers next at this address; none in clear text."""
+    if files is None:
+        return set()
+    name, ip = member
+    server = _fetch_certificate(name, files, ip)
+    if (roles := files.identify(server).names) and "coordinator" not in roles:
+        why = f"{name} has the role {', '.join(roles)}, not coordinator; check the address, and that server's --tls-dir"
+        raise SecurityError("WRONG_ROLE", why)
+    return {server}
 
 
 def _fetch_certificate(target: str, files: Snapshot, ip: str = "") -> x509.Certificate:
