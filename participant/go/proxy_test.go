@@ -82,25 +82,26 @@ func atExecute(t *testing.T, meddle func(passage) error) func(*Config) {
 	return func(config *Config) { config.Coordinator = url }
 }
 
-// A wire forwards TCP. Once a client has sent the trigger, it cuts that connection in place of the server's answer.
+// A wire forwards TCP to its targets in turn.
+// Once a client has sent the trigger, it cuts that connection in place of the server's answer.
 type wire struct {
 	address string
 	trigger atomic.Pointer[string]
 	conns   sync.Map
 }
 
-func newWire(t *testing.T, target string) *wire {
+func newWire(t *testing.T, targets ...string) *wire {
 	listener := listen(t)
 	w := &wire{address: listener.Addr().String()}
 	t.Cleanup(w.cutAll)
 	go func() {
-		for {
+		for turn := 0; ; turn++ {
 			front, err := listener.Accept()
 			if err != nil {
 				return
 			}
 			w.conns.Store(front, nil)
-			go w.forward(front, must(net.Dial("tcp", target)))
+			go w.forward(front, must(net.Dial("tcp", targets[turn%len(targets)])))
 		}
 	}()
 	return w

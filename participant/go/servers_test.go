@@ -115,15 +115,20 @@ func TestCertificatesAndTokens(t *testing.T) {
 	equal(t, reasonOf(get(running)), "CERTIFICATE_REVOKED")
 }
 
-func TestAClientFollowsTheOwnerOfACluster(t *testing.T) {
-	t.Parallel()
+// startEtcd returns the directory and the command line for the members of a cluster.
+func startEtcd(t *testing.T) (dir, serve string) {
 	dir, etcd, peers := t.TempDir(), freeAddress(t), "http://"+freeAddress(t)
 	start(t, dir, "etcd", "--data-dir=etcd", "--listen-client-urls=http://"+etcd, "--advertise-client-urls=http://"+etcd, "--listen-peer-urls="+peers,
 		"--initial-advertise-peer-urls="+peers, "--initial-cluster=default="+peers, "--heartbeat-interval=20", "--election-timeout=200")
 	succeed(t, os.WriteFile(filepath.Join(dir, "config.toml"), []byte("[etcd]\nlease_ms = 2000\n"), 0o600))
+	return dir, "serve --init --config=config.toml --log=etcd://" + etcd + "/go"
+}
+
+func TestAClientFollowsTheOwnerOfACluster(t *testing.T) {
+	t.Parallel()
+	dir, serve := startEtcd(t)
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	serve := "serve --init --config=config.toml --log=etcd://" + etcd + "/go"
 	owner, first := startCovenant(t, dir, serve+" --name=c1 --data-dir=c1 --listen="+freeAddress(t))
 	created := time.Now()
 	must(newClient(t, client.Config{Coordinator: "http://" + first}).Abort(ctx, "T", created))
@@ -137,6 +142,37 @@ func TestAClientFollowsTheOwnerOfACluster(t *testing.T) {
 	// A frozen owner closes no connection, so the client has to notice its silence.
 	succeed(t, owner.Signal(syscall.SIGSTOP))
 	for _, c := range []*client.Client{listed, told} {
+		equal(t, must(c.Abort(ctx, "U", created)).GetOutcome(), covenantv1.Outcome_OUTCOME_ABORTED)
+	}
+}
+
+func TestOneAddressOfABalancerIsEnough(t *testing.T) {
+	t.Parallel()
+	dir, serve := startEtcd(t)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	// Nothing answers at the advertised address, so the hints are of no use.
+	serve += " --listen=127.0.0.1:0 --advertise=http://" + listen(t).Addr().String()
+	owner, first := startCovenant(t, dir, serve+" --name=c1 --data-dir=c1")
+	created := time.Now()
+	must(newClient(t, client.Config{Coordinator: "http://" + first}).Abort(ctx, "T", created))
+	_, second := startCovenant(t, dir, serve+" --name=c2 --data-dir=c2")
+
+	// The lucky client meets the owner first, and so sees no sign of a cluster.
+	lucky := newClient(t, client.Config{Coordinator: "http://" + newWire(t, first, second).address})
+	unlucky := newClient(t, client.Config{Coordinator: "http://" + newWire(t, second, first).address})
+	must(unlucky.Get(ctx, "T", created))
+	events := must(lucky.Subscribe(ctx, &covenantv1.SubscribeRequest{}))
+	succeed(t, owner.Signal(syscall.SIGSTOP))
+	var err error
+	for err == nil {
+		_, err = events.Next()
+	}
+	// gRPC's keep-alive would end the stream too, but much later.
+	if strings.Contains(err.Error(), "keepalive") {
+		t.Fatalf("the client did not leave the frozen owner by itself: %v", err)
+	}
+	for _, c := range []*client.Client{lucky, unlucky} {
 		equal(t, must(c.Abort(ctx, "U", created)).GetOutcome(), covenantv1.Outcome_OUTCOME_ABORTED)
 	}
 }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -21,28 +22,41 @@ const (
 	maxResponseBytes  = 32 << 20
 )
 
+// A role is what a server says about itself.
+type role int
+
+const (
+	untold role = iota
+	standby
+	owner
+)
+
 // A connection leads to one server. It closes when it is retired and its last call has ended.
 type connection struct {
-	channel   *grpc.ClientConn
-	files     *trust
-	isDoubted atomic.Bool
+	channel *grpc.ClientConn
+	files   *trust
 
 	mu        sync.Mutex
 	calls     int
 	isRetired bool
 }
 
-// dial connects to the server called name at address, and reports whether it owns the log.
-func dial(ctx context.Context, name, address string, files *trust) (c *connection, isOwner bool, err error) {
+// dial connects to the server called name at address, and asks for its role.
+func dial(ctx context.Context, name, address string, files *trust) (c *connection, said role, err error) {
 	security, shake := insecure.NewCredentials(), &handshake{}
 	if files != nil {
 		shake = newHandshake(files)
 		security = shake
 	}
+	var wasDialled atomic.Bool
 	channel, err := grpc.NewClient("passthrough:///coordinator",
 		grpc.WithAuthority(name),
 		grpc.WithTransportCredentials(security),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			// Behind a balancer, gRPC would reconnect to a member that nobody has asked for its role.
+			if wasDialled.Swap(true) {
+				return nil, errors.New("the server closed the connection")
+			}
 			return new(net.Dialer).DialContext(ctx, "tcp", address)
 		}),
 		// Only the link may repeat a call, because it must know of every send.
@@ -50,32 +64,37 @@ func dial(ctx context.Context, name, address string, files *trust) (c *connectio
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepAliveInterval, Timeout: keepAliveTimeout}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseBytes)))
 	if err != nil {
-		return nil, false, err
+		return nil, untold, err
 	}
 	c = &connection{channel: channel, files: files}
-	if isOwner, err = c.ownsLog(ctx); err != nil {
+	if said, err = c.probe(ctx); err != nil {
 		c.retire()
 		if refusal := shake.refusal.Load(); refusal != nil {
 			err = refusal
 		}
-		return nil, false, err
+		return nil, untold, err
 	}
-	return c, isOwner, nil
+	return c, said, nil
 }
 
-// ownsLog fails only if the server does not answer.
-func (c *connection) ownsLog(ctx context.Context) (bool, error) {
+// probe fails only if the server does not answer.
+func (c *connection) probe(ctx context.Context) (role, error) {
 	answer, err := grpc_health_v1.NewHealthClient(c.channel).Check(ctx, &grpc_health_v1.HealthCheckRequest{Service: "owner"})
 	switch status.Code(err) {
+	case codes.OK:
+		if answer.GetStatus() == grpc_health_v1.HealthCheckResponse_SERVING {
+			return owner, nil
+		}
+		return standby, nil
 	case codes.NotFound, codes.Unimplemented:
 		// The server knows nothing of clusters.
-		return true, nil
+		return owner, nil
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
 		if refusalIn(err) == nil {
-			return false, err
+			return untold, err
 		}
 	}
-	return answer.GetStatus() == grpc_health_v1.HealthCheckResponse_SERVING, nil
+	return untold, nil
 }
 
 // enter counts a call, unless the connection is retired.

@@ -24,7 +24,7 @@ const (
 	// No further try starts this close to the end, because it would turn a clear refusal into an unknown outcome.
 	answerMargin = 300 * time.Millisecond
 	// takeOverPause is the longest pause between two tries while a standby may be taking over.
-	takeOverPause = 100 * time.Millisecond
+	takeOverPause = 50 * time.Millisecond
 )
 
 var errClosed = errors.New("the client is closed")
@@ -131,11 +131,6 @@ func (l *link) tryOnce(ctx context.Context, send func(context.Context, *try) err
 		return false, err
 	}
 	defer conn.addCalls(-1)
-	if l.isCluster.Load() {
-		waiting, answered := context.WithCancel(ctx)
-		defer answered()
-		defer time.AfterFunc(doubtAfter, func() { l.doubt(waiting, conn) }).Stop()
-	}
 	one := &try{conn: conn}
 	if err = send(ctx, one); err == nil {
 		return true, nil
@@ -143,8 +138,8 @@ func (l *link) tryOnce(ctx context.Context, send func(context.Context, *try) err
 	if refusal := refusalIn(err); refusal != nil && refusal.Reason == "NOT_OWNER" {
 		l.isCluster.Store(true)
 		// The hint's scheme is dropped, so that it cannot lead from TLS to clear text.
-		if owner, _, err := parseTargets(refusal.Metadata["owner"]); err == nil {
-			l.hint.Store(&owner[0])
+		if named, _, err := parseTargets(refusal.Metadata["owner"]); err == nil {
+			l.hint.Store(&named[0])
 		}
 	}
 	if status.Code(err) == codes.Unavailable {
@@ -167,13 +162,13 @@ func (l *link) connect(ctx context.Context) (*connection, error) {
 	if conn, err := l.established(); conn != nil || err != nil {
 		return conn, err
 	}
-	conn, err := l.find(ctx)
-	if err != nil {
-		return nil, err
+	found := l.find(ctx)
+	if found.err != nil {
+		return nil, found.err
 	}
-	conn.addCalls(1)
-	l.replace(conn, false)
-	return conn, nil
+	found.conn.addCalls(1)
+	l.replace(found.conn, false)
+	return found.conn, nil
 }
 
 func (l *link) established() (*connection, error) {
@@ -201,6 +196,8 @@ func (l *link) replace(conn *connection, closes bool) {
 	}
 	if conn != nil && isClosed {
 		conn.retire()
+	} else if conn != nil {
+		go l.watch(conn)
 	}
 }
 

@@ -56,10 +56,11 @@ final class Connection {
     OTHER
   }
 
-  final InetSocketAddress address;
-
   /** The credentials that it was opened with; null without TLS. */
   final Credentials.Loaded credentials;
+
+  /** Whether the server is late with its role, or has said that it is a standby. */
+  volatile boolean isDoubted;
 
   private final EventLoopGroup io;
   private final ServerTrust trust;
@@ -71,7 +72,6 @@ final class Connection {
       InetSocketAddress address,
       Credentials.Loaded credentials,
       EventLoopGroup io) {
-    this.address = address;
     this.credentials = credentials;
     this.io = io;
     this.trust = credentials == null ? null : new ServerTrust(authority, credentials);

@@ -10,22 +10,23 @@ import io.grpc.netty.shaded.io.netty.channel.EventLoopGroup;
 import io.grpc.netty.shaded.io.netty.util.concurrent.DefaultThreadFactory;
 import java.net.InetSocketAddress;
 import java.util.ArrayList;
-import java.util.LinkedHashSet;
 import java.util.List;
-import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeoutException;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
 /** Keeps a connection to the coordinator, or to the one that owns a cluster's log. */
 final class Dialer implements AutoCloseable {
-  /** How often a cluster's owner is checked, and how long it may take to answer. */
-  private static final long WATCH_MS = 1_500;
+  /** How often the server is asked for its role. */
+  private static final long WATCH_MS = 1_000;
 
-  /** How long the calls to a former owner may still take to get their answers. */
-  private static final long LINGER_MS = 300;
+  private static final long WATCH_TIMEOUT_MS = 30_000;
+
+  /** How long a single coordinator may be silent on one connection after it answered on another. */
+  private static final long LINGER_MS = 3_000;
 
   private static final long CLOSE_TIMEOUT_MS = 1_000;
   private static final int MAX_PORT = 65_535;
@@ -116,16 +117,12 @@ final class Dialer implements AutoCloseable {
   /** Starts a search, unless one is running or has already replaced {@code old}. */
   private synchronized CompletableFuture<?> search(Connection old) {
     if (search.isDone() && current == old) {
-      Set<String> candidates = new LinkedHashSet<>(targets);
-      if (namedOwner != null) {
-        candidates.add(namedOwner);
-      }
-      search = Search.run(candidates, this::open).thenAccept(found -> adopt(old, found));
+      search = Search.run(targets, namedOwner, this).thenAccept(found -> adopt(old, found));
     }
     return search;
   }
 
-  private synchronized Connection open(String target, InetSocketAddress address) {
+  synchronized Connection open(String target, InetSocketAddress address) {
     if (isClosed) {
       throw new IllegalStateException("the client is closed");
     }
@@ -138,22 +135,44 @@ final class Dialer implements AutoCloseable {
 
   private void adopt(Connection old, Found found) {
     Connection next = found.connection();
-    boolean hasMoved =
-        old != null && found.role() == Role.OWNER && !next.address.equals(old.address);
-    // A connection that is only slow is given up for nothing less than another owner.
-    if (isUsable(old) && !hasMoved) {
+    boolean mayHaveMoved = old != null && old.isDoubted && found.role() == Role.OWNER;
+    // A connection that is only slow is given up for nothing less than an owner.
+    if (isUsable(old) && !mayHaveMoved) {
       next.cut();
       return;
     }
-    isCluster |= found.role() != Role.OTHER && found.addresses() > 1;
+    if (mayHaveMoved) {
+      // Connections that were retired earlier may still carry subscriptions.
+      List<Connection> former = openedExcept(next);
+      // The owner may be the same server. No address tells, but then it answers the old one too.
+      Runnable leave =
+          () -> {
+            if (old.isDoubted) {
+              former.forEach(Connection::cut);
+            }
+          };
+      io.schedule(leave, patienceMs(LINGER_MS), MILLISECONDS);
+    }
     current = next;
     if (old != null) {
       old.retire();
     }
-    if (hasMoved) {
-      io.schedule(old::cut, LINGER_MS, MILLISECONDS);
-    }
     watch(next);
+  }
+
+  private synchronized List<Connection> openedExcept(Connection kept) {
+    return opened.stream().filter(other -> other != kept).toList();
+  }
+
+  /**
+   * How long a silent connection is waited for. A coordinator without known standbys is probably
+   * only slow. The jitter keeps several clients from falling into step with a balancer's round
+   * robin.
+   */
+  long patienceMs(long alone) {
+    return isCluster
+        ? ThreadLocalRandom.current().nextLong(Search.ROUND_MS / 2, Search.ROUND_MS)
+        : alone;
   }
 
   /** A frozen owner keeps its connections open, so only asking shows that it was replaced. */
@@ -163,23 +182,36 @@ final class Dialer implements AutoCloseable {
           if (current != connection || !connection.isReady()) {
             return;
           }
-          if (!isCluster) {
-            watch(connection);
-            return;
-          }
-          connection
-              .probe(MILLISECONDS.toNanos(WATCH_MS))
-              .handle((role, error) -> error != null || role == Role.STANDBY)
-              .thenAcceptAsync(
-                  isDoubted -> {
-                    if (isDoubted) {
-                      search(connection);
-                    }
-                    watch(connection);
-                  },
-                  io);
+          var answer = connection.probe(MILLISECONDS.toNanos(WATCH_TIMEOUT_MS));
+          searchWhileSilent(connection, answer, Search.DOUBT_MS);
+          answer.whenCompleteAsync(
+              (role, error) -> {
+                connection.isDoubted = role == Role.STANDBY;
+                if (connection.isDoubted) {
+                  search(connection);
+                }
+                watch(connection);
+              },
+              io);
         };
     io.schedule(check, WATCH_MS, MILLISECONDS);
+  }
+
+  private void searchWhileSilent(Connection connection, CompletableFuture<?> answer, long afterMs) {
+    Runnable doubt =
+        () -> {
+          if (current == connection && !answer.isDone()) {
+            connection.isDoubted = true;
+            search(connection)
+                .whenComplete(
+                    (found, error) -> searchWhileSilent(connection, answer, Search.ROUND_MS / 2));
+          }
+        };
+    io.schedule(doubt, afterMs, MILLISECONDS);
+  }
+
+  void sawStandby() {
+    isCluster = true;
   }
 
   /** Takes note of a failed call, so that the next one goes to the owner. */

@@ -17,7 +17,7 @@ final class Link {
   private static final long RETRY_CAP_MS = 1_000;
 
   /** The longest pause in a cluster, where a takeover may end the trouble at any moment. */
-  private static final long TAKEOVER_CAP_MS = 100;
+  private static final long TAKEOVER_CAP_MS = 50;
 
   /** No try starts this close to the end, because it would turn a clear refusal into unknown. */
   private static final long ANSWER_MARGIN_NANOS = MILLISECONDS.toNanos(300);
@@ -87,7 +87,10 @@ final class Link {
         return once(call, until);
       } catch (Failure failure) {
         mayHaveRun |= failure.mayHaveRun;
-        long pause = backoffNanos(tries, dialer.isCluster() ? TAKEOVER_CAP_MS : RETRY_CAP_MS);
+        boolean awaitsOwner =
+            dialer.isCluster()
+                && (failure.refusal == null || failure.code == Status.Code.UNAVAILABLE);
+        long pause = backoffNanos(tries, awaitsOwner ? TAKEOVER_CAP_MS : RETRY_CAP_MS);
         if (!isWorthRepeating(failure, mayHaveRun)
             || System.nanoTime() + pause - lastStart >= 0
             || dialer.isClosed()

@@ -5,6 +5,7 @@ import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
 import java.nio.charset.StandardCharsets;
+import java.util.List;
 import java.util.concurrent.atomic.AtomicInteger;
 
 /** A TCP proxy that cuts a connection instead of passing on the answer about one id. */
@@ -16,12 +17,21 @@ final class Proxy implements AutoCloseable {
   private final int toLose;
 
   Proxy(Servers.Server server, String id, int toLose) throws IOException {
+    this(List.of(server), id, toLose);
+  }
+
+  /** A balancer that passes connections to the servers in turn, and loses nothing. */
+  Proxy(Servers.Server... servers) throws IOException {
+    this(List.of(servers), "", 0);
+  }
+
+  private Proxy(List<Servers.Server> servers, String id, int toLose) throws IOException {
     this.id = id;
     this.toLose = toLose;
-    int port = Integer.parseInt(server.address().split(":")[1]);
     background(
         () -> {
-          while (true) {
+          for (int turn = 0; ; turn = (turn + 1) % servers.size()) {
+            int port = Integer.parseInt(servers.get(turn).address().split(":")[1]);
             Socket client = listener.accept();
             Socket upstream = new Socket(InetAddress.getLoopbackAddress(), port);
             background(() -> copy(client, upstream, false));
