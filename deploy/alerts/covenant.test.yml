@@ -523,6 +523,7 @@ tests:
       - { series: 'covenant_etcd_database_bytes{job="covenant", instance="c1"}', values: "50x20 80x19" }
       - { series: 'covenant_etcd_quota_bytes{job="covenant", instance="c1"}', values: "0x5 100x34" }
       - { series: 'covenant_needs{job="covenant", instance="c1", code="ETCD_NOT_COMPACTED"}', values: "0x20 1x19" }
+      - { series: 'covenant_needs{job="covenant", instance="c1", code="STANDBY_LACKS_DATABASE"}', values: "0x20 1x19" }
       - { series: 'covenant_ready{job="covenant", instance="c2", check="follows_log"}', values: "1x40" }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 20m }
@@ -559,6 +560,14 @@ tests:
             exp_annotations:
               summary: "The database of etcd is at 80% of its quota, at which it refuses all writes"
               runbook: docs/operating/runbook.md#covenantetcdnearquota-etcd_filling
+      - { alertname: CovenantStandbyLacksDatabase, eval_time: 25m }
+      - alertname: CovenantStandbyLacksDatabase
+        eval_time: 26m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: c1, job: covenant, code: STANDBY_LACKS_DATABASE }
+            exp_annotations:
+              summary: "A standby of c1 cannot use a database, so transactions would abort after a takeover"
+              runbook: docs/operating/runbook.md#covenantstandbylacksdatabase-standby_lacks_database
       - { alertname: CovenantEtcdNotCompacted, eval_time: 20m }
       - alertname: CovenantEtcdNotCompacted
         eval_time: 21m

@@ -325,6 +325,14 @@ groups:
           summary: "No coordinator can take over from {{ $labels.instance }}"
           runbook: docs/operating/runbook.md#covenantnostandby-no_standby
 
+      - alert: CovenantStandbyLacksDatabase
+        expr: covenant_needs{code="STANDBY_LACKS_DATABASE"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A standby of {{ $labels.instance }} cannot use a database, so transactions would abort after a takeover"
+          runbook: docs/operating/runbook.md#covenantstandbylacksdatabase-standby_lacks_database
+
       - alert: CovenantEtcdFilling
         expr: covenant_etcd_kept_bytes / covenant_etcd_max_kept_bytes > 0.6 and covenant_cluster_owner == 1
         labels: { severity: page }

@@ -62,7 +62,7 @@ pub(crate) enum Ended<T> {
 
 impl Link {
     /// A link to `http://HOST:PORT`, or to `https://HOST:PORT` with [`Credentials::of_process`]; nothing is sent.
-    /// For a cluster, give its addresses with commas between them, or a name that has them all.
+    /// For a cluster, give its addresses with commas between them, a name that has them all, or a load balancer's address.
     ///
     /// # Errors
     /// [`Error::Endpoint`] if the address is no such URL; [`Error::Refused`] if the credentials cannot be used.
@@ -120,7 +120,8 @@ impl Link {
         &self.endpoint
     }
 
-    /// The connection, for a caller that retries by itself. After NOT_OWNER it moves to the owner.
+    /// The connection, for a caller that retries by itself. After NOT_OWNER it moves to the owner. Behind a load balancer,
+    /// it does so only if [`Link::pause_after`] gets the failures.
     #[must_use]
     pub fn channel(&self) -> Channel {
         self.dialer.expect_raw_calls();

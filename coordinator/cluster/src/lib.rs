@@ -8,8 +8,10 @@
 
 mod announce;
 mod copy;
+mod doubt;
 mod error;
 mod etcd;
+mod lacks;
 mod log;
 mod member;
 mod pulse;
@@ -25,6 +27,7 @@ mod wire;
 
 pub use copy::Copier;
 pub use error::Error;
+pub use lacks::{Access, Databases};
 pub use member::{About, Member, Tenure};
 pub use replica::{REPLICA_ROLE, Replica, is_replica};
 pub use settings::Settings;

@@ -1,4 +1,4 @@
-//! Defines a log's keys on etcd, and every transaction on them. The rules H1 to H8 are in protocol.md, section 14.
+//! Defines a log's keys on etcd, and every transaction on them. The rules H1 to H10 are in protocol.md, section 14.
 //!
 //! | key below the prefix | value |
 //! |---|---|
@@ -6,6 +6,7 @@
 //! | `state:start` | the format, and the offset below which batches were deleted |
 //! | `state:owner` | an [`Owner`] |
 //! | `state:idle` | nothing; while this key is newer than the owner's, the owner's heartbeat is its [`Pulse`] |
+//! | `state:doubt` | nothing; while this key is newer than the owner's, a standby believes that the owner has died |
 //! | `state:closed` | why nobody may serve again; usually absent |
 //! | `member:ADDRESS` | a [`Presence`] |
 //! | `batch:OFFSET` | an `ImageChanges` |
@@ -22,7 +23,7 @@ use sha2::{Digest, Sha256};
 use crate::etcd::Etcd;
 use crate::pulse::Pulse;
 use crate::wire::{Compare, KeyValue, Operation, Transaction};
-use crate::{Error, Settings};
+use crate::{Databases, Error, Settings};
 
 /// The value of `state:closed` during a move to etcd. Transactions compare this text, so it must not change.
 pub(crate) const UNFINISHED: &str = "`covenant log copy` into it has not finished; run that command again";
@@ -103,6 +104,12 @@ pub(crate) struct Presence {
     /// It rewrites this key only when something changes, and renews the [`Pulse`] of its process instead.
     #[serde(default)]
     pub(crate) is_idle: bool,
+    /// False for a version that would lose the log to a mistaken doubt, and with `wait_for_lease`.
+    #[serde(default)]
+    pub(crate) answers_doubts: bool,
+    /// `None` if it does not test its databases.
+    #[serde(default)]
+    pub(crate) databases: Option<Databases>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -121,6 +128,7 @@ pub(crate) struct State {
     pub(crate) owner: Option<Owner>,
     pub(crate) owner_revision: i64,
     pub(crate) idle_revision: i64,
+    pub(crate) doubt_revision: i64,
     pub(crate) closed: Option<String>,
     /// The members, each with the revision of its key. Only [`Log::read`] and heartbeats fill this.
     pub(crate) members: Vec<(Presence, i64)>,
@@ -131,6 +139,11 @@ pub(crate) struct State {
 impl State {
     pub(crate) fn is_owned_by(&self, owner: &Owner) -> bool {
         self.owner.as_ref() == Some(owner) && self.closed.is_none()
+    }
+
+    /// H9: whether there is a doubt that the owner has not answered.
+    pub(crate) fn is_doubted(&self) -> bool {
+        self.doubt_revision > self.owner_revision
     }
 
     /// The owner's pulse, if it renews that instead of its key.
@@ -281,6 +294,12 @@ impl Log {
         .await
     }
 
+    /// H9: asks this owner to rewrite its key, unless it has lost or released the log.
+    pub(crate) async fn doubt(&self, owner: &Owner) -> Result<State, Error> {
+        let write = vec![self.put("state:doubt", &())];
+        self.as_owner(owner, Vec::new(), write).await
+    }
+
     /// The least time for which an idle owner has not renewed its pulse; `None` if it has none.
     pub(crate) async fn pulse_silence(&self, state: &State) -> Result<Option<Duration>, Error> {
         match state.owner_pulse() {
@@ -424,6 +443,7 @@ impl Log {
                     (state.owner, state.owner_revision) = (Some(parse(&found)?), found.mod_revision)
                 }
                 b"state:idle" => state.idle_revision = found.mod_revision,
+                b"state:doubt" => state.doubt_revision = found.mod_revision,
                 b"state:closed" => state.closed = Some(parse(&found)?),
                 b"state:start" => match parse(&found)? {
                     Start {

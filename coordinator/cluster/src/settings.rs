@@ -19,6 +19,8 @@ pub struct Settings {
     pub advertise: String,
     /// A standby takes over when the owner has been silent for this long.
     pub lease_ms: u64,
+    /// Whether standbys wait for this owner's lease even if its process has died.
+    pub wait_for_lease: bool,
     /// The minimum amount of log that etcd keeps. At eight times as much, new work is refused.
     pub keep_bytes: u64,
     /// How many coordinators must have a batch on their disks before it is deleted from etcd.
@@ -42,6 +44,7 @@ impl Default for Settings {
             create: false,
             advertise: OFF.into(),
             lease_ms: 5_000,
+            wait_for_lease: false,
             keep_bytes: 64 << 20,
             copies: 2,
             compact: true,

@@ -13,14 +13,14 @@ use crate::log::{Mark, Owner, READ_BYTES, State};
 use crate::member::Task;
 use crate::replica::{Position, decode};
 use crate::view::Seen;
-use crate::{Error, Member, Tenure, etcd, lock, upkeep};
+use crate::{Error, Member, Tenure, doubt, etcd, lock, upkeep};
 
 /// How often an up-to-date standby polls for new batches.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// How long other members wait for the successor that a release names.
+/// How long other members wait for the successor that a release names, or for a standby that lacks fewer databases.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A copy logs its progress after this many pieces.
@@ -194,13 +194,21 @@ impl Member {
         if self.replica.is_full() || self.credentials.lapse().is_some() {
             return silence >= 2 * Duration::from_millis(owner.lease_ms);
         }
+        let view = lock(&self.view);
+        let is_better = |seen: &Seen| {
+            let address = &seen.presence.address;
+            let is_standby = seen.presence.can_take_over && *address != owner.address;
+            is_standby && view.rank(address) < view.rank(&self.address)
+        };
+        let delay = SUCCESSOR_TIMEOUT * u32::from(view.live_beside(&self.address).any(is_better));
         match &owner.released_to {
-            Some(successor) => {
-                successor.is_empty() || *successor == self.address || silence > SUCCESSOR_TIMEOUT
-            }
+            Some(successor) if successor.is_empty() => silence >= delay,
+            Some(successor) => *successor == self.address || silence > SUCCESSOR_TIMEOUT + delay,
             // No need to wait for the lease if the token is this member's own: it knows that it has stopped serving.
             None => {
-                Some(owner.token) == lock(&self.attempt).0 || silence >= Duration::from_millis(owner.lease_ms)
+                Some(owner.token) == lock(&self.attempt).0
+                    || silence >= Duration::from_millis(owner.lease_ms) + delay
+                    || view.doubted_for() >= doubt::ANSWER_TIME + delay
             }
         }
     }
@@ -222,6 +230,7 @@ impl Member {
         tracing::info!(
             term = owner.term,
             from = seen.owner.as_ref().map(|last| &last.address),
+            after_doubt = seen.is_doubted(),
             "this coordinator owns the log"
         );
         let members = seen.members.clone();

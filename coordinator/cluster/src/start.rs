@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{About, Error, Member, Replica, Settings, announce, space_watch};
+use crate::{About, Error, Member, Replica, Settings, announce, doubt, space_watch};
 
 impl Member {
     /// Checks the settings, and only then opens the replica. [`Member::stand_by`] comes next.
@@ -18,6 +18,7 @@ impl Member {
         let runtime = member.log.etcd.runtime;
         runtime.spawn(announce::run(Arc::downgrade(&member)));
         runtime.spawn(space_watch::run(Arc::downgrade(&member)));
+        runtime.spawn(doubt::run(Arc::downgrade(&member)));
         Ok(member)
     }
 }

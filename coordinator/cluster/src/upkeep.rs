@@ -4,10 +4,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use tokio::time::timeout_at;
+
 use crate::log::{Owner, State};
 use crate::pulse::Pulse;
 use crate::view::{ANNOUNCE_PERIOD, View};
-use crate::{Error, Member, Settings, Tenure, lock};
+use crate::{Error, Member, Settings, Tenure, doubt, lock};
 
 /// The maximum amount of log that one transaction deletes, because etcd does nothing else meanwhile.
 const MAX_TRIM_BYTES: u64 = 4 << 20;
@@ -30,6 +32,7 @@ pub(crate) fn start(leadership: &Arc<Tenure>) {
 }
 
 async fn renew(leadership: Weak<Tenure>) -> Option<()> {
+    let mut is_doubted = false;
     loop {
         let (leadership, sent) = (leadership.upgrade()?, Instant::now());
         let (member, owner) = (Arc::clone(&leadership.member), &leadership.owner);
@@ -46,7 +49,7 @@ async fn renew(leadership: Weak<Tenure>) -> Option<()> {
         let tried = std::sync::Mutex::new(sent);
         let renew = || {
             *lock(&tried) = Instant::now();
-            member.log.unless_full(heartbeat(&member, owner))
+            member.log.unless_full(heartbeat(&member, owner, is_doubted))
         };
         let state = leadership.insist(renew).await?;
         leadership.extend(*lock(&tried));
@@ -56,16 +59,17 @@ async fn renew(leadership: Weak<Tenure>) -> Option<()> {
             .is_full
             .store(keeps_too_much || member.space().is_full(), Ordering::Relaxed);
         drop(leadership);
-        tokio::time::sleep_until((sent + (member.settings.lease() / 10).min(ANNOUNCE_PERIOD)).into()).await;
+        let next = sent + (member.settings.lease() / 10).min(ANNOUNCE_PERIOD);
+        is_doubted = timeout_at(next.into(), doubt::raised(&member)).await.is_ok() || state.is_doubted();
     }
 }
 
-/// H5: rewrites the owner's key, or renews its pulse while the cluster is idle.
-async fn heartbeat(member: &Member, owner: &Owner) -> Result<State, Error> {
+/// H5: rewrites the owner's key, or renews its pulse while the cluster is idle and nobody doubts it.
+async fn heartbeat(member: &Member, owner: &Owner, is_doubted: bool) -> Result<State, Error> {
     let (log, pulse) = (&member.log, Pulse::of(owner.token));
     // etcd counts the space that a compaction has freed only at a later write.
     let is_idle = lock(&member.view).is_idle() && !member.space().is_full();
-    if !is_idle || !pulse.beat(&log.etcd, member.settings.lease() / 10).await {
+    if is_doubted || !is_idle || !pulse.beat(&log.etcd, member.settings.lease() / 10).await {
         return log.renew(owner, owner).await;
     }
     let state = log.read(None).await?;

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use covenant_proto::v1::{ClusterMember, MemberRole};
+use covenant_proto::v1::{ClusterMember, LackedDatabase, MemberRole};
 
 use crate::log::{Owner, Presence, State};
+use crate::{Databases, lacks};
 
 /// How often a member announces that it is alive.
 pub(crate) const ANNOUNCE_PERIOD: Duration = Duration::from_millis(500);
@@ -24,11 +25,13 @@ pub(crate) struct Seen {
     pub(crate) pulsed: Option<Instant>,
     /// False for a key that has not changed since the first read: its member may be dead.
     has_changed: bool,
+    /// It has lost the log without releasing it, and has not rewritten its key since.
+    is_deposed: bool,
 }
 
 impl Seen {
     pub(crate) fn is_live(&self) -> bool {
-        (self.has_changed || self.pulsed.is_some()) && self.silence() < DISCONNECTED_AFTER
+        !self.is_deposed && (self.has_changed || self.pulsed.is_some()) && self.silence() < DISCONNECTED_AFTER
     }
 
     /// Whether its key was rewritten just now. A recent pulse could also be that of a process that has just ended.
@@ -51,6 +54,7 @@ pub(crate) struct View {
     /// The latest time at which the owner may have renewed its pulse.
     owner_pulsed: Option<Instant>,
     end_since: Option<Instant>,
+    doubted_since: Option<Instant>,
     pub(crate) members: BTreeMap<String, Seen>,
 }
 
@@ -63,6 +67,9 @@ impl View {
         if !has_looked || revisions(state) != revisions(&self.state) || state.owner != self.state.owner {
             self.owner_since = Some(now);
         }
+        let is_same = state.owner_revision == self.state.owner_revision;
+        let since = self.doubted_since.filter(|_| is_same).unwrap_or(now);
+        self.doubted_since = state.is_doubted().then_some(since);
         if let Some(silence) = pulse_silence {
             self.owner_pulsed = now.checked_sub(silence);
         }
@@ -82,8 +89,16 @@ impl View {
                     since: now,
                     pulsed: None,
                     has_changed: has_looked,
+is_deposed: false,
                 }),
             );
+        }
+        if let Some((last, next)) = self.state.owner.as_ref().zip(state.owner.as_ref())
+            && last.address != next.address
+            && last.released_to.is_none()
+            && let Some(seen) = self.members.get_mut(&last.address)
+        {
+            seen.is_deposed = true;
         }
         self.state = State {
             members: Vec::new(),
@@ -103,6 +118,29 @@ impl View {
         times.map_or(Duration::ZERO, |(updated, heard)| {
             updated.saturating_duration_since(heard)
         })
+    }
+
+    /// How long a doubt had been unanswered at the last update.
+    pub(crate) fn doubted_for(&self) -> Duration {
+        let times = self.updated.zip(self.doubted_since);
+        times.map_or(Duration::ZERO, |(updated, since)| updated - since)
+    }
+
+    /// The databases that a member lacks, compared with the last owner.
+    pub(crate) fn lacked_by(&self, address: &str) -> Vec<LackedDatabase> {
+        let tested = |address: &str| self.members.get(address)?.presence.databases.as_ref();
+        let of_owner = self.state.owner.as_ref().and_then(|owner| tested(&owner.address));
+        let compare = |own| lacks::compare(own, of_owner.unwrap_or(&Databases::new()));
+        tested(address).map(compare).unwrap_or_default()
+    }
+
+    /// H10: how many of the owner's databases a member lacks, and how many in all. The lowest goes first.
+    pub(crate) fn rank(&self, address: &str) -> (usize, usize) {
+        let lacked = self.lacked_by(address);
+        (
+            lacked.iter().filter(|one| one.owner_reaches).count(),
+            lacked.len(),
+        )
     }
 
     /// Whether pulses may replace writes: the log does not grow, and every listed member reads them.

@@ -1,4 +1,4 @@
-//! ClusterService, and the layer that lets only the owner of the log answer (section 14).
+//! ClusterService, StandbyService, and the layer that lets only the owner of the log answer (section 14).
 //!
 //! The layer refuses a call with NOT_OWNER before any handler sees it. Health, reflection and the calls between members
 //! are exempt.
@@ -10,6 +10,7 @@ use std::time::Duration;
 use covenant_cluster::Member;
 use covenant_codec::Audited;
 use covenant_proto::v1::cluster_service_server::ClusterService;
+use covenant_proto::v1::standby_service_server::StandbyService;
 use covenant_proto::v1::*;
 use futures_util::future::{BoxFuture, Either};
 use tokio::sync::mpsc;
@@ -24,6 +25,10 @@ use crate::refusal;
 /// How long the receiver of a replica's copy may stall.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The calls that a standby answers too.
+const FOR_ALL: [&str; 3] = ["/GetCluster", "/ListLackedDatabases", "/CopyReplica"];
+
+#[derive(Clone)]
 pub(super) struct ClusterApi(pub(super) Handle);
 
 impl ClusterApi {
@@ -34,19 +39,12 @@ impl ClusterApi {
             .clone()
             .ok_or_else(|| refusal::new(Code::FailedPrecondition, "NO_CLUSTER", why))
     }
-}
 
-#[tonic::async_trait]
-impl ClusterService for ClusterApi {
-    type CopyReplicaStream = ReceiverStream<Result<CopyReplicaResponse, Status>>;
-
-    async fn get_cluster(&self, _: Request<GetClusterRequest>) -> Rpc<GetClusterResponse> {
-        Ok(Response::new(GetClusterResponse {
-            cluster: Some(self.member()?.cluster()),
-        }))
-    }
-
-    async fn hand_over(&self, request: Request<HandOverRequest>) -> Rpc<HandOverResponse> {
+    async fn begin_hand_over(
+        &self,
+        request: Request<HandOverRequest>,
+        is_forced: bool,
+    ) -> Result<ClusterMember, Status> {
         let (member, actor) = (self.member()?, admin::actor(&request, &request.get_ref().actor)?);
         let (request, cluster) = (request.into_inner(), member.cluster());
         let by = admin::operator(&actor, &request.reason)?;
@@ -58,6 +56,18 @@ impl ClusterService for ClusterApi {
             let why = "no such standby can take over now; see `covenant cluster list`";
             return Err(refusal::new(Code::FailedPrecondition, "NO_STANDBY", why));
         };
+        let is_needed = |one: &LackedDatabase| one.address == successor.address && one.owner_reaches;
+        if !is_forced && let Some(lacked) = member.lacked_databases().into_iter().find(is_needed) {
+            let why = format!(
+                "the standby {} lacks the database {}: {}. Correct that, or run `covenant cluster hand-over --force`",
+                lacked.standby, lacked.database, lacked.problem
+            );
+            return Err(refusal::new(
+                Code::FailedPrecondition,
+                "STANDBY_LACKS_DATABASE",
+                why,
+            ));
+        }
         let entry = Audited {
             at: crate::clock::unix_millis(),
             by: &by,
@@ -74,9 +84,40 @@ impl ClusterService for ClusterApi {
                 .call(|driver: &mut Driver| driver.hand_over(address, entry))
                 .await?;
         }
-        Ok(Response::new(HandOverResponse {
-            successor: Some(successor),
+        Ok(successor)
+    }
+}
+
+#[tonic::async_trait]
+impl StandbyService for ClusterApi {
+    async fn list_lacked_databases(
+        &self,
+        _: Request<ListLackedDatabasesRequest>,
+    ) -> Rpc<ListLackedDatabasesResponse> {
+        let databases = self.member()?.lacked_databases();
+        Ok(Response::new(ListLackedDatabasesResponse { databases }))
+    }
+
+    async fn force_hand_over(&self, request: Request<ForceHandOverRequest>) -> Rpc<ForceHandOverResponse> {
+        let request = request.map(|forced| forced.hand_over.unwrap_or_default());
+        let successor = Some(self.begin_hand_over(request, true).await?);
+        Ok(Response::new(ForceHandOverResponse { successor }))
+    }
+}
+
+#[tonic::async_trait]
+impl ClusterService for ClusterApi {
+    type CopyReplicaStream = ReceiverStream<Result<CopyReplicaResponse, Status>>;
+
+    async fn get_cluster(&self, _: Request<GetClusterRequest>) -> Rpc<GetClusterResponse> {
+        Ok(Response::new(GetClusterResponse {
+            cluster: Some(self.member()?.cluster()),
         }))
+    }
+
+    async fn hand_over(&self, request: Request<HandOverRequest>) -> Rpc<HandOverResponse> {
+        let successor = Some(self.begin_hand_over(request, false).await?);
+        Ok(Response::new(HandOverResponse { successor }))
     }
 
     async fn copy_replica(&self, _: Request<CopyReplicaRequest>) -> Rpc<Self::CopyReplicaStream> {
@@ -128,8 +169,7 @@ where
 
     fn call(&mut self, request: http::Request<Q>) -> Self::Future {
         let path = request.uri().path();
-        let is_for_all =
-            path.starts_with("/grpc.") || path.ends_with("/GetCluster") || path.ends_with("/CopyReplica");
+        let is_for_all = path.starts_with("/grpc.") || FOR_ALL.iter().any(|name| path.ends_with(name));
         let Some(member) = self.member.clone().filter(|_| !is_for_all) else {
             return Either::Left(self.services.call(request));
         };

@@ -39,6 +39,7 @@ use covenant_proto::v1::resource_service_server::ResourceServiceServer;
 use covenant_proto::v1::saga_service_server::SagaServiceServer;
 use covenant_proto::v1::snapshot_service_server::SnapshotServiceServer;
 use covenant_proto::v1::stamp_service_server::StampServiceServer;
+use covenant_proto::v1::standby_service_server::StandbyServiceServer;
 use covenant_proto::v1::step_key_service_server::StepKeyServiceServer;
 use covenant_proto::v1::transaction_service_server::TransactionServiceServer;
 use futures_util::{FutureExt, TryStreamExt};
@@ -90,7 +91,7 @@ pub(crate) async fn serve(
     let (reporter, health) = tonic_health::server::health_reporter();
     report_health(reporter, &handle).await;
     let transactions = transactions(&config, handle.clone());
-    let cluster = ClusterServiceServer::new(cluster_service::ClusterApi(handle.clone()));
+    let cluster = cluster_service::ClusterApi(handle.clone());
     let snapshots = databases::snapshot_service::SnapshotApi::new(handle.clone());
     let unread = Unread::new(MAX_UNREAD_PAGE_BYTES);
     let sagas = saga_service::SagaApi {
@@ -98,7 +99,10 @@ pub(crate) async fn serve(
     };
     // Both servers use these same services, so that sessions get their ids from one counter.
     let for_agents = Routes::new(participants(&config, handle.clone()))
-        .add_service(AgentServiceServer::new(agent_service::AgentApi(handle.clone())))
+        .add_service(AgentServiceServer::new(agent_service::AgentApi::new(
+            handle.clone(),
+            &config,
+        )))
         .add_service(LockServiceServer::new(lock_service::LockApi(handle.clone())))
         .add_service(InventoryServiceServer::new(inventory_service::InventoryApi(
             handle.clone(),
@@ -131,7 +135,8 @@ pub(crate) async fn serve(
         .add_routes(for_agents)
         .add_service(health.max_decoding_message_size(MAX_HEALTH_REQUEST_BYTES))
         .add_service(backups)
-        .add_service(cluster)
+        .add_service(ClusterServiceServer::new(cluster.clone()))
+        .add_service(StandbyServiceServer::new(cluster))
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?)
         .add_service(transactions)

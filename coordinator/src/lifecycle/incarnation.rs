@@ -88,6 +88,7 @@ pub(crate) struct Process<R> {
     pub(crate) is_stopping: watch::Receiver<bool>,
     pub(crate) ready: Option<R>,
     pub(crate) standing_by: Option<Box<dyn FnOnce() + Send>>,
+    pub(crate) serving: Option<Box<dyn Fn() + Send>>,
     pub(crate) local: Option<grpc::Arrivals>,
 }
 
@@ -207,6 +208,7 @@ impl<R: FnOnce(Ready)> Process<R> {
             // The loop sets the phase once the new incarnation is durable. An error means that the loop has ended.
             if phase.wait_for(|phase| !phase.is_starting()).await.is_ok() {
                 backups.offer(&journal);
+                self.serving.iter().for_each(|tell| tell());
                 let start_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
                 if let Some(ready) = self.ready.take() {
                     ready(Ready { start_ms, ..about });

@@ -6,13 +6,14 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use covenant_cluster::{About, Member, Replica};
+use covenant_cluster::{About, Databases, Member, Replica};
 use covenant_fault::CrashPlan;
 use covenant_net::Gate;
 use covenant_trace::Exporter;
 use tokio::io::DuplexStream;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 
 use super::incarnation::{Listeners, Process, Ready};
 use crate::config::Retention;
@@ -43,6 +44,10 @@ pub struct Setup {
     /// AgentService and the others that an agent calls, and without TLS or roles. Calls get UNAVAILABLE while the server stands by or
     /// recovers. The connections are closed when it stops or loses the log, and an agent then sends a new one.
     pub local: Option<mpsc::Receiver<DuplexStream>>,
+    /// Called whenever the server begins to serve, so that those agents need not wait for their next try.
+    pub serving: Option<Box<dyn Fn() + Send>>,
+    /// What the tests of those agents' databases have found. In a cluster, the other coordinators are told.
+    pub databases: Option<watch::Receiver<Databases>>,
 }
 
 /// Runs a coordinator on the listeners until `shutdown` resolves. It then refuses new work, waits up to
@@ -73,12 +78,14 @@ pub async fn serve_with(
         retention: setup.retention,
         ready: Some(ready),
         standing_by: setup.standing_by,
+        serving: setup.serving,
         local: setup.local.map(|arrivals| Arc::new(arrivals.into())),
         config,
         gate,
         crash,
         is_stopping,
     };
+    let _reporting = JoinSet::from_iter(process.member.clone().zip(setup.databases).map(report_databases));
     let stopping = async {
         shutdown.await;
         stop.send_replace(true);
@@ -95,6 +102,15 @@ pub async fn serve_with(
         exporter.end(SPANS_TIMEOUT).await;
     }
     result
+}
+
+async fn report_databases((member, mut results): (Arc<Member>, watch::Receiver<Databases>)) {
+    loop {
+        member.report_databases(results.borrow_and_update().clone());
+        if results.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 async fn run_incarnations(

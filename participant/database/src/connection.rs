@@ -1,5 +1,6 @@
 //! Gives the servers one interface, and every call a timeout.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,13 +82,19 @@ impl Database {
         }
     }
 
-    /// Opens the first connection of a session: checks the database, and creates the agent's tables if they are missing.
-    /// It creates them only if no database holds the name. Otherwise the database may be about to be restored, and must not get another identity.
-    pub(crate) async fn open(&self, is_new: bool) -> Result<Connection, Error> {
-        match &self.kind {
-            Kind::Postgres(server) => Ok(Connection::Postgres(in_time(server.open(is_new)).await?.into())),
-            Kind::MySql(address) => in_time(mysql::open(address, is_new)).await.map(Connection::MySql),
-        }
+    /// Opens the first connection of a session: checks the database, and returns `None` if the agent's tables are missing.
+    /// With `create`, which is the longest silence, it creates them. That is right only if no database holds the name. Otherwise
+    /// the database may be about to be restored, and must not get another identity.
+    pub(crate) async fn open(&self, create: Option<Duration>) -> Result<Option<Connection>, Error> {
+        Ok(match &self.kind {
+            Kind::Postgres(server) => in_time(server.open(create))
+                .await?
+                .map(Box::new)
+                .map(Connection::Postgres),
+            Kind::MySql(address) => in_time(mysql::open(address, create.is_some()))
+                .await?
+                .map(Connection::MySql),
+        })
     }
 
     pub(crate) fn mysql(&self) -> Option<Arc<mysql::Address>> {
@@ -159,18 +166,23 @@ impl Connection {
         }
     }
 
-    /// Runs `work` in a transaction, which commits if it succeeds.
+    /// Runs `work` in a transaction, which commits if it succeeds. The server ends the session if it is silent for too long
+    /// (A25). `work` must get only short answers, because a server that cannot send one does not count that time.
     pub(crate) async fn in_transaction<T>(
         &mut self,
+        max_silence: Duration,
         work: impl AsyncFnOnce(&mut Self) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        self.rows("BEGIN").await?;
+        let (begin, reset) = match self {
+            Self::Postgres(_) => (postgres::begin(max_silence), ""),
+            Self::MySql(_) => (mysql::begin(max_silence), mysql::RESET),
+        };
+        self.execute(&begin).await?;
         let result = work(self).await;
         if !matches!(result, Err(Error::Unavailable(_))) {
             // A connection that may still be in a transaction must end the session.
-            let ended = self
-                .rows(if result.is_ok() { "COMMIT" } else { "ROLLBACK" })
-                .await;
+            let end = if result.is_ok() { "COMMIT" } else { "ROLLBACK" };
+            let ended = self.execute(&format!("{end}{reset}")).await;
             ended.map_err(|error| Error::Unavailable(error.to_string()))?;
         }
         result
@@ -202,10 +214,20 @@ impl Connection {
 
     /// Commits the insertion and the deletion of a proof with this name, which takes the way of a branch's commit to the disk,
     /// the binary log and the standbys.
-    pub(crate) async fn test_write(&mut self, name: &str) -> Result<(), Error> {
+    pub(crate) async fn test_write(&mut self, name: &str, max_silence: Duration) -> Result<(), Error> {
         match self {
             Self::Postgres(connection) => within(TEST_TIMEOUT, connection.test_write(name)).await,
-            Self::MySql(connection) => within(TEST_TIMEOUT, mysql::test_write(connection, name)).await,
+            Self::MySql(connection) => {
+                within(TEST_TIMEOUT, mysql::test_write(connection, name, max_silence)).await
+            }
+        }
+    }
+
+    /// Fails unless the login may write the agent's tables. In MySQL and MariaDB, opening has checked that.
+    pub(crate) async fn check_may_write(&mut self) -> Result<(), Error> {
+        match self {
+            Self::Postgres(_) => self.execute(postgres::PLAN_WRITES).await,
+            Self::MySql(_) => Ok(()),
         }
     }
 
@@ -288,6 +310,26 @@ impl Connection {
             Self::Postgres(connection) => in_time(connection.proofs(key, &deadlines)).await,
             Self::MySql(connection) => in_time(mysql::proofs(connection, key, &deadlines)).await,
         }
+    }
+
+    /// Whether all these branches have a proof. The answer is one number.
+    pub(crate) async fn has_proofs(&mut self, ids: &[XaId]) -> Result<bool, Error> {
+        let ids = BTreeSet::from_iter(ids);
+        let deadlines = Vec::from_iter(ids.iter().map(|id| id.branch.deadline.to_string())).join(",");
+        let names = Vec::from_iter(ids.iter().map(ToString::to_string));
+        // The concatenation keeps the server from looking up each name under each deadline.
+        let rows = match self {
+            Self::Postgres(_) => format!(
+                "deadline = ANY('{{{deadlines}}}') AND xa_id || '' = ANY('{{{}}}')",
+                names.join(",")
+            ),
+            Self::MySql(_) => format!(
+                "deadline IN ({deadlines}) AND CONCAT(xa_id) IN ('{}')",
+                names.join("','")
+            ),
+        };
+        let count = format!("SELECT count(*) FROM {}proof WHERE {rows}", self.prefix());
+        Ok(self.rows(&count).await?.concat() == [ids.len().to_string()])
     }
 
     /// Deletes these proofs, without waiting for the locks of any other.

@@ -30,6 +30,9 @@ use crate::Error;
 /// How long a call may take. For a stream, this is the time until it opens.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The lease if the coordinator names none.
+const DEFAULT_LEASE_MS: u64 = 5_000;
+
 /// The buffer of a connection inside the coordinator's process, in bytes.
 const LOCAL_BUFFER_BYTES: usize = 256 << 10;
 
@@ -50,6 +53,8 @@ pub(crate) struct Log {
     pub(crate) now: UnixMillis,
     pub(crate) acknowledged: Option<Xid>,
     pub(crate) low_water: Floor,
+    /// How long the database lets the agent be silent while it holds locks (A25).
+    pub(crate) max_silence: Duration,
 }
 
 pub(crate) struct Coordinator {
@@ -108,6 +113,12 @@ impl Coordinator {
             .map_err(|status| self.failed(&status))
     }
 
+    /// The pause after the coordinator was not available: `usual`, or less if a standby may be taking over.
+    pub(crate) fn pause(&self, usual: Duration) -> Duration {
+        let link = self.link.as_ref();
+        link.map_or(usual, |link| link.pause_after(&Status::unavailable(""), usual))
+    }
+
     /// Classifies a failed call, and lets the link look for another owner.
     pub(crate) fn failed(&self, status: &Status) -> Error {
         if let Some(link) = &self.link {
@@ -129,12 +140,14 @@ impl Coordinator {
 
     pub(crate) async fn log(&self) -> Result<Log, Error> {
         let database = self.name.to_string();
-        let log = self
-            .call(
-                self.service()
-                    .get_log(self.request(v1::GetLogRequest { database })),
-            )
-            .await?;
+        let ask = async {
+            let request = self.request(v1::GetLogRequest { database });
+            let response = self.service().get_log(request).await?;
+            let lease = response.metadata().get(xa::LEASE_HEADER);
+            let lease_ms = lease.and_then(|text| text.to_str().ok()?.parse().ok());
+            Ok(response.map(|log| (log, lease_ms.unwrap_or(DEFAULT_LEASE_MS))))
+        };
+        let (log, lease_ms) = self.call(ask).await?;
         let now = log.now.as_ref().and_then(covenant_client::from_timestamp);
         let (Some(lineage), Some(now)) = (log.log, now) else {
             return Err(Error::Coordinator("its answer lacks the log or the time".into()));
@@ -146,6 +159,8 @@ impl Coordinator {
             now,
             acknowledged: log.acknowledged.map(ids::from_xid),
             low_water: log.low_water.map(ids::from_floor).unwrap_or_default(),
+            // The rest of the lease is for the statement that is running. MySQL counts in whole seconds.
+            max_silence: Duration::from_secs((lease_ms / 1_000 * 3 / 5).max(1)),
         })
     }
 

@@ -52,6 +52,7 @@ pub(crate) struct Joined {
     pub(crate) originals: Vec<Lineage>,
     pub(crate) identity: Lineage,
     pub(crate) start: Start,
+    pub(crate) max_silence: Duration,
     /// The branches whose proofs the inventory found.
     pub(crate) proven: Vec<BranchId>,
     /// The marks of other logs, as they were reported.
@@ -67,6 +68,21 @@ pub(crate) struct Joined {
     pub(crate) first: JoinResponse,
 }
 
+impl Database {
+    /// Logs in and checks the database as its agent would before a session, and changes nothing. Returns the database's
+    /// identity, unless it has no tables of an agent.
+    ///
+    /// # Errors
+    /// Why an agent could not work.
+    pub async fn test(&self) -> Result<Option<Lineage>, Error> {
+        let Some(mut connection) = self.open(None).await? else {
+            return Ok(None);
+        };
+        connection.check_may_write().await?;
+        Ok(Some(tables::describe(&mut connection).await?.1))
+    }
+}
+
 /// Joins, unless another agent has the name. Two agents would otherwise replace each other for ever.
 pub(crate) async fn join(
     database: &Database,
@@ -80,7 +96,8 @@ pub(crate) async fn join(
     }
     let holder = coordinator.holder().await?;
     let is_new = log.acknowledged.is_none() && holder.identity.is_none();
-    let mut connection = database.open(is_new).await?;
+    let connection = database.open(is_new.then_some(log.max_silence)).await?;
+    let mut connection = connection.ok_or_else(Error::tables_missing)?;
     let tables = Tables {
         tag: Tag::of(coordinator.name.as_str()),
         log: log.lineage,
@@ -129,6 +146,7 @@ pub(crate) async fn join(
         instance: connection.instance().await?,
         identity: hello.lineage,
         start,
+        max_silence: log.max_silence,
         proven,
         other_logs,
         connection,

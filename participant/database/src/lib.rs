@@ -10,7 +10,7 @@
 //! | `other_logs` | reports what the database remembers of a log that may be lost |
 //! | `lookups` | finds proofs and keys for an operator, and corrects the keys of settled losses |
 //! | `session` | runs the state machine, combines its requests into statements, and tests that the database can commit |
-//! | `locked_out` | finishes decided branches while the agent's tables are locked |
+//! | `locked_out`, `blockers` | finish decided branches while the agent's tables are locked, and say who locks them |
 //! | `activity` | tells when the agent is idle |
 //! | `commands`, `report` | tell the coordinator what the database holds, and take its commands |
 //! | `waits`, `own` | report the database's lock waits, and cancel a deadlock's victim |
@@ -24,6 +24,7 @@
 //! same server and the same rows. So the agent never raises a mark in a database that the coordinator has not admitted.
 
 mod activity;
+mod blockers;
 mod commands;
 mod connection;
 mod coordinator;

@@ -4,6 +4,7 @@ mod branches;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use covenant_agent::xa::XaId;
 use covenant_postgres::sql::query;
@@ -42,6 +43,15 @@ const RIGHTS_ON_WAITS: &str = "
     SELECT quote_ident(current_user), pg_has_role('pg_read_all_stats', 'USAGE'), pg_has_role('pg_signal_backend', 'USAGE')
         OR NOT EXISTS (SELECT FROM pg_roles WHERE pg_has_role(oid, 'MEMBER') AND NOT pg_has_role(oid, 'USAGE')),
         current_setting('track_activities')::bool";
+
+/// EXPLAIN checks the rights of a statement, and does not run it.
+pub(crate) const PLAN_WRITES: &str = "EXPLAIN DELETE FROM covenant_agent.proof WHERE deadline = 0; \
+     EXPLAIN INSERT INTO covenant_agent.mark DEFAULT VALUES ON CONFLICT (tag, log) DO UPDATE SET bits = 0";
+
+pub(crate) fn begin(max_silence: Duration) -> String {
+    let limit = max_silence.as_millis();
+    format!("BEGIN; SET LOCAL idle_in_transaction_session_timeout = {limit}")
+}
 
 pub(crate) struct Server {
     pub(crate) connector: Connector,
@@ -90,7 +100,7 @@ impl Server {
         Ok(checked)
     }
 
-    pub(crate) async fn open(&self, is_new: bool) -> Result<Connection, Error> {
+    pub(crate) async fn open(&self, create: Option<Duration>) -> Result<Option<Connection>, Error> {
         let connection = self.wrap(self.check.connect(&self.connector).await?);
         Error::if_refused(Vec::from_iter(connection.schema_rights().await?.1))?;
         connection.client.batch_execute(SESSION).await?;
@@ -106,18 +116,19 @@ impl Server {
             true => String::new(),
             false => connection.rows(current).await?.concat().concat(),
         };
-        if format.is_empty() && !is_new {
-            return Err(Error::tables_missing());
+        if format.is_empty() && create.is_none() {
+            return Ok(None);
         }
         if format != SCHEMA.steps.len().to_string() {
             Problem::warn_of(&connection.side_effects().await?);
-            // The agents of two coordinators may start at the same time.
-            let lock = |verb| format!("SELECT pg_advisory_{verb}(hashtext('covenant_agent'))");
-            connection.client.batch_execute(&lock("lock")).await?;
+            // The agents of two coordinators may start at the same time. The migration ends this transaction.
+            let lock = "SET LOCAL client_min_messages = error; SELECT pg_advisory_xact_lock(hashtext('covenant_agent'))";
+            connection
+                .rows(&format!("{}; {lock}", begin(create.unwrap_or_default())))
+                .await?;
             SCHEMA.migrate(&connection.client).await?;
-            connection.client.batch_execute(&lock("unlock")).await?;
         }
-        Ok(connection)
+        Ok(Some(connection))
     }
 
     pub(crate) async fn connect(&self) -> Result<Connection, Error> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use covenant_rules::{Backoff, Name};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -21,13 +21,16 @@ use crate::locked_out::finish_decided;
 use crate::own::{Own, Released};
 use crate::report::Reporter;
 use crate::waits::Watcher;
-use crate::{Database, Error, Route, lookups, session};
+use crate::{Database, Error, Route, blockers, lookups, session};
 
 /// The pauses between two attempts to join. They are short, because prepared branches hold their locks meanwhile.
 const BACKOFF: Backoff = Backoff {
     base_ms: 25,
     cap_ms: 500,
 };
+
+/// The longest pause of an agent that stands by. Nothing commits between the other one's death and its next try.
+const STANDBY_PAUSE: Duration = Duration::from_millis(150);
 
 /// After a session that lasted this long, the pauses begin again at the shortest.
 const STABLE_SESSION: Duration = Duration::from_secs(2);
@@ -49,6 +52,7 @@ pub enum State {
 /// A running agent. Dropping the handle stops it, which is safe at any moment.
 pub struct Handle {
     state: watch::Receiver<State>,
+    woken: Arc<Notify>,
     _tasks: JoinSet<()>,
 }
 
@@ -62,7 +66,7 @@ impl Handle {
         let (commands, received) = mpsc::channel(MAX_WAITING_COMMANDS);
         let (states, state) = watch::channel(State::Waiting);
         let mut tasks = JoinSet::new();
-        let released = Released::default();
+        let (released, woken) = (Released::default(), Arc::<Notify>::default());
         let reporting = commands::run(coordinator.clone(), reports, commands, released.clone());
         tasks.spawn(reporting.instrument(span.clone()));
         let supervising = supervise(Supervisor {
@@ -74,9 +78,19 @@ impl Handle {
             state: states,
             memory: Memory::default(),
             joined_at: None,
+            woken: woken.clone(),
         });
         tasks.spawn(supervising.instrument(span));
-        Self { state, _tasks: tasks }
+        Self {
+            state,
+            woken,
+            _tasks: tasks,
+        }
+    }
+
+    /// Ends the agent's pause between two attempts to join, because its coordinator serves now.
+    pub fn wake(&self) {
+        self.woken.notify_one();
     }
 
     /// Follows the agent's state.
@@ -95,6 +109,7 @@ struct Supervisor {
     released: Released,
     state: watch::Sender<State>,
     memory: Memory,
+    woken: Arc<Notify>,
     /// When the current session began.
     joined_at: Option<Instant>,
 }
@@ -145,7 +160,13 @@ async fn supervise(mut agent: Supervisor) {
             logged.clear();
             failures *= u32::from(joined_at.elapsed() < STABLE_SESSION);
         }
-        let text = error.to_string();
+        let mut text = error.to_string();
+        let (database, coordinator) = (&agent.database, &agent.coordinator);
+        if let Error::Statement(_) = error
+            && let Ok(Some(who)) = guarded(blockers::describe(database, coordinator)).await
+        {
+            text = format!("{who}: {text}");
+        }
         let next = match error {
             Error::Coordinator(_) => State::Waiting,
             Error::Replaced => State::Standby,
@@ -164,12 +185,18 @@ async fn supervise(mut agent: Supervisor) {
             Error::Panicked(_) => agent.reporter.note_panic(text.clone()),
             // Its failure has the same cause, which is reported already.
             Error::Statement(_) | Error::Refused(_) => {
-                drop(guarded(finish_decided(&agent.database, &agent.coordinator)).await)
+                drop(guarded(finish_decided(database, coordinator)).await)
             }
             _ => {}
         }
         logged = text;
-        tokio::time::sleep(BACKOFF.random_pause(failures, getrandom::u64().unwrap_or(0))).await;
+        let usual = BACKOFF.random_pause(failures, getrandom::u64().unwrap_or(0));
+        let pause = match error {
+            Error::Coordinator(_) => coordinator.pause(usual),
+            Error::Replaced => usual.min(STANDBY_PAUSE),
+            _ => usual,
+        };
+        let _ = tokio::time::timeout(pause, agent.woken.notified()).await;
         failures = failures.saturating_add(1);
     }
 }

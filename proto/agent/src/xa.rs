@@ -40,6 +40,9 @@ const EARLY_MARK: &str = " early";
 /// The header with which a coordinator tells a joining agent that it gives early answers.
 pub const EARLY_HEADER: &str = "covenant-early-answers";
 
+/// The header of GetLog's response with the milliseconds of silence after which an agent may be replaced (A25).
+pub const LEASE_HEADER: &str = "covenant-lease-ms";
+
 /// What lists of databases show as the server of an XA resource. Tools recognise a resource by it.
 pub const RESOURCE_SERVER: &str = "XA resource, not proven";
 

@@ -2,6 +2,9 @@
 //!
 //! A single address is used directly until it answers NOT_OWNER. In a cluster, the client searches for the owner, or
 //! else uses a standby. A refusing or silent connection is cut only when another member says it is the owner.
+//!
+//! A single URL may be a balancer's, and a channel cannot take over the connection on which a search has found the owner. So
+//! if the next connection misses the owner, the same address is dialled again. A search in between would use up the owner's turn.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -16,7 +19,7 @@ use tonic_types::StatusExt;
 use tower::BoxError;
 
 use crate::connector::{Connector, Opened, resolve};
-use crate::search::{Answer, Found, Member, POLL, search};
+use crate::search::{Answer, FURTHER_TRIES, Found, Member, POLL, search};
 use crate::socket::Control;
 use crate::{Denied, lock};
 
@@ -60,6 +63,8 @@ pub fn addresses(list: &str) -> Result<Vec<Uri>, String> {
 pub(crate) struct Follower {
     given: Vec<Uri>,
     last_owner: Mutex<Option<Uri>>,
+    /// The address of the only URL at which the owner was found, once for each try that is left.
+    redials: Mutex<Vec<SocketAddr>>,
     is_cluster: AtomicBool,
     pub(crate) has_raw_calls: AtomicBool,
     connection: Mutex<Arc<Control>>,
@@ -80,7 +85,9 @@ impl Follower {
         let refusal = status.get_details_error_info();
         if refusal.as_ref().is_some_and(|info| info.reason == "NOT_OWNER") {
             self.is_cluster.store(true, Relaxed);
-            lock(&self.connection).doubted.notify_one();
+            let connection = lock(&self.connection);
+            connection.is_standby.store(true, Relaxed);
+            connection.doubted.notify_one();
         }
         let would_repeat =
             refusal.is_some() && status.code() != Code::Unavailable || Denied::among(status).is_some();
@@ -103,7 +110,14 @@ impl Follower {
             let differ = |a: &SocketAddr| addresses.iter().any(|b| a != b && a.is_ipv4() == b.is_ipv4());
             self.is_cluster.fetch_or(addresses.iter().any(differ), Relaxed);
         }
-        if self.is_cluster.load(Relaxed) {
+        let last = std::mem::take(&mut *lock(&self.connection));
+        if !has_missed(&last) {
+            lock(&self.redials).clear();
+        }
+        let redial = lock(&self.redials).pop();
+        if let Some(address) = redial {
+            addresses = vec![address];
+        } else if self.is_cluster.load(Relaxed) {
             (uri, addresses) = match self.search(&connector, CONNECT_SEARCH).await {
                 Found::Owner(member) | Found::Other(member) => (member.uri, vec![member.address]),
                 Found::Nobody(error) => return Err(error),
@@ -126,47 +140,83 @@ impl Follower {
         let last_owner = lock(&self.last_owner).clone();
         let found = search(connector, &self.given, last_owner, limit).await;
         if let Found::Owner(owner) = &found {
-            *lock(&self.last_owner) = Some(owner.uri.clone());
+            self.note_owner(&owner.uri, owner.address);
         }
         found
     }
 
+    fn note_owner(&self, uri: &Uri, address: SocketAddr) {
+        *lock(&self.last_owner) = Some(uri.clone());
+        let tries = if self.given == [uri.clone()] {
+            FURTHER_TRIES
+        } else {
+            0
+        };
+        *lock(&self.redials) = vec![address; tries];
+    }
+
     async fn watch(&self, connector: &Connector, uri: &Uri, address: SocketAddr, control: &Control) {
+        let may_redial = || !lock(&self.redials).is_empty();
         while control.check().is_ok() {
-            tokio::select! {
-                () = control.doubted.notified() => {}
-                () = silence(control), if self.is_cluster.load(Relaxed) => {}
-            }
-            if !self.is_cluster.load(Relaxed) && !self.has_raw_calls.load(Relaxed) {
-                continue;
-            }
-            // This member is asked first, because a search could find it under another address.
-            let stays = match timeout(
-                CONNECT_SEARCH,
-                Member::new(connector, uri, address).ask(connector),
-            )
-            .await
-            {
-                Ok(Ok(answer)) => matches!(answer, Answer::Owner),
-                Ok(Err(status)) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => return,
-                _ => !self.is_cluster.load(Relaxed),
+            let is_silent = tokio::select! {
+                () = control.doubted.notified() => false,
+                () = sleep(CONNECT_SEARCH), if may_redial() && !control.has_spoken() => match control.has_spoken() {
+                    true => continue,
+                    false => true,
+                },
+                () = silence(control) => true,
             };
-            if !stays && self.wait_for_owner(connector).await != address {
-                control.cut("another coordinator is the owner now");
+            if may_redial() && has_missed(control) {
+                // The refusals of the other calls arrive meanwhile. A call that is cut off would count as "may have run".
+                sleep(POLL / 5).await;
+                control.cut("this connection does not lead to the owner");
+            } else if is_silent || self.is_cluster.load(Relaxed) || self.has_raw_calls.load(Relaxed) {
+                // This member is asked first, because a search could find it under another address.
+                let member = Member::new(connector, uri, address);
+                match timeout(CONNECT_SEARCH, member.ask(connector)).await {
+                    Ok(Ok(Answer::Owner)) => self.note_owner(uri, address),
+                    Ok(Err(status)) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => {
+                        return;
+                    }
+                    Ok(Err(_)) | Err(_) if !self.is_cluster.load(Relaxed) => {}
+                    _ if self
+                        .has_moved(connector, address, is_silent.then_some(control))
+                        .await =>
+                    {
+                        control.cut("another coordinator is the owner now");
+                    }
+                    _ => {}
+                }
+                control.is_standby.store(false, Relaxed);
             }
             self.found.notify_waiters();
         }
     }
 
-    async fn wait_for_owner(&self, connector: &Connector) -> SocketAddr {
+    /// Waits for an owner, and returns whether it is another member than the one behind the connection to `address`.
+    async fn has_moved(&self, connector: &Connector, address: SocketAddr, silent: Option<&Control>) -> bool {
         self.is_cluster.store(true, Relaxed);
+        let mut was_ownerless = false;
         loop {
-            if let Found::Owner(owner) = self.search(connector, WATCH_SEARCH).await {
-                return owner.address;
+            match self.search(connector, WATCH_SEARCH).await {
+                Found::Owner(owner) if owner.address != address => return true,
+                Found::Owner(_) => break,
+                Found::Other(_) | Found::Nobody(_) => was_ownerless = true,
             }
             sleep(POLL).await;
         }
+        // A balancer has the new owner at the same address. The old owner would speak if it had only woken up.
+        let Some(control) = silent.filter(|_| was_ownerless) else {
+            return false;
+        };
+        sleep(POLL).await;
+        !control.was_heard.load(Relaxed)
     }
+}
+
+/// Whether a connection has led to a standby, or to nobody.
+fn has_missed(control: &Control) -> bool {
+    control.is_standby.load(Relaxed) || !control.has_spoken()
 }
 
 async fn silence(control: &Control) {

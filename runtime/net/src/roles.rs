@@ -97,6 +97,8 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ("/covenant.v1.ClusterService/GetCluster", MONITOR),
     ("/covenant.v1.ClusterService/HandOver", ORDER),
     ("/covenant.v1.ClusterService/CopyReplica", &[Role::Coordinator]),
+    ("/covenant.v1.StandbyService/ListLackedDatabases", MONITOR),
+    ("/covenant.v1.StandbyService/ForceHandOver", ORDER),
     ("/covenant.v1.BackupService/Backup", ORDER),
     ("/covenant.v1.ParticipantAdminService/ListBranches", VIEW),
     ("/covenant.v1.ParticipantAdminService/ResolveBranch", ORDER),

@@ -26,6 +26,9 @@ pub(crate) const POLL: Duration = Duration::from_millis(50);
 /// The maximum number of hints that one search follows. A hint is the owner's address as a standby names it.
 const MAX_HINTS: usize = 16;
 
+/// How many further connections are tried if only one URL is given. A balancer may lead each to another member.
+pub(crate) const FURTHER_TRIES: usize = 4;
+
 /// One address of a URL, with a connection that is only used for questions.
 #[derive(Clone)]
 pub(crate) struct Member {
@@ -110,6 +113,7 @@ pub(crate) async fn search(
     known.extend(last_owner.filter(|uri| !given.contains(uri)));
     let mut steps: FuturesUnordered<_> = known.iter().cloned().map(look_up).collect();
     let (mut standby, mut plain, mut answered) = (None, None, Vec::new());
+    let mut further = Vec::new();
     let mut failures = Failures::default();
     let start = tokio::time::Instant::now();
     let mut rounds = tokio::time::interval_at(start + POLL, POLL);
@@ -117,14 +121,18 @@ pub(crate) async fn search(
         let step = tokio::select! {
             Some(step) = steps.next() => step,
             _ = rounds.tick() => {
-                steps.extend(answered.drain(..).map(ask));
+                steps.extend(answered.drain(..).chain(further.pop()).map(ask));
                 continue;
             }
             () = tokio::time::sleep_until(start + limit) => break,
         };
         match step {
             Step::Resolved(uri, Ok(all)) => {
-                steps.extend(all.iter().map(|at| ask(Member::new(connector, &uri, *at))))
+                let members = all.iter().map(|at| Member::new(connector, &uri, *at));
+                if given == [uri.clone()] {
+                    further.extend(members.clone().cycle().take(FURTHER_TRIES));
+                }
+                steps.extend(members.map(ask));
             }
             Step::Resolved(uri, Err(error)) => failures.add(&uri, &error),
             Step::Answered(member, Ok(Answer::Owner)) => return Found::Owner(member),

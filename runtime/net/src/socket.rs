@@ -36,6 +36,8 @@ pub(crate) struct Control {
     pub(crate) closed: Notify,
     pub(crate) doubted: Notify,
     pub(crate) was_heard: AtomicBool,
+    /// It has answered NOT_OWNER since the owner was last found.
+    pub(crate) is_standby: AtomicBool,
 }
 
 impl Control {

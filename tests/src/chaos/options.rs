@@ -38,6 +38,10 @@ two replicas each. Services, agents, coordinators and databases are killed and p
 transaction, and messages are lost, delayed and repeated. Add --etcd for takeovers. A run of 5m must strike before and after
 every step, and a run of 25m with every kind of fault there. The seed also decides whose agent is inside the coordinator.
 
+With --databases --etcd --takeovers, coordinators and etcd use TLS, and the library has its default settings. Events come one at a
+time: the owner is killed, hands over, is frozen or is cut off, and an agent with a standby is killed, frozen or cut off. `status`
+must be green after each. The run reports the longest time between two commits of one client, for each kind of event.
+
 With --databases --accidents, each round has a failover to a synchronous or an asynchronous replica, a restored dump or snapshot, a lost
 coordinator, or a clock jump. Whenever the books are then unbalanced, `status` must be red and `reconcile` must explain the difference
 exactly. The effect that each caller was told is compared with the books too. Even the shortest run has each accident once.
@@ -87,6 +91,9 @@ pub struct Options {
     /// With --databases, cause failovers, restores, lost hosts and clock jumps instead, and repair them as the runbook says.
     #[arg(long, requires = "databases", conflicts_with = "etcd")]
     pub accidents: bool,
+    /// With --databases --etcd, replace the owner and an agent this often in each way, and measure the stalls.
+    #[arg(long, value_name = "TIMES", requires_all = ["databases", "etcd"], conflicts_with = "duration", value_parser = RangedU64ValueParser::<usize>::new().range(1..=200))]
+    pub takeovers: Option<usize>,
     /// With --databases, also use the MySQL server in this directory.
     #[arg(long, env = "MYSQL_BINDIR", value_name = "DIR")]
     pub mysql_bindir: Option<PathBuf>,

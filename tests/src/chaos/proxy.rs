@@ -79,6 +79,11 @@ pub struct Proxy {
 impl Proxy {
     /// Starts a proxy for `to` on a free loopback port.
     pub async fn start(to: SocketAddr) -> Result<Self> {
+        Self::balancing(vec![to]).await
+    }
+
+    /// Starts a proxy that gives its connections to these servers in turn.
+    pub async fn balancing(to: Vec<SocketAddr>) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
             .await
             .context("no free port for a proxy")?;
@@ -158,7 +163,12 @@ impl Drop for Proxy {
     }
 }
 
-async fn accept(listener: TcpListener, to: SocketAddr, state: watch::Receiver<State>, shared: Arc<Shared>) {
+async fn accept(
+    listener: TcpListener,
+    to: Vec<SocketAddr>,
+    state: watch::Receiver<State>,
+    shared: Arc<Shared>,
+) {
     let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let mut connections = JoinSet::new();
     loop {
@@ -175,7 +185,7 @@ async fn accept(listener: TcpListener, to: SocketAddr, state: watch::Receiver<St
                     reset(&socket);
                     continue;
                 };
-                shared.connections.fetch_add(1, Ordering::Relaxed);
+                let to = to[shared.connections.fetch_add(1, Ordering::Relaxed) as usize % to.len()];
                 let (state, shared) = (state.clone(), Arc::clone(&shared));
                 connections.spawn(async move {
                     carry(socket, to, state, shared).await;

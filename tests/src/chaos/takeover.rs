@@ -230,7 +230,7 @@ impl Injector<'_> {
         }
         let id = wait_until("a commit", READY_TIMEOUT, async || self.commit().await).await?;
         let outage_ms = unix_now().saturating_sub(began);
-        let was_held = self.holds.longest_ms.get() > self.options.lease_ms / 2;
+        let was_held = self.holds.longest_ms.get() > outage_ms.min(self.options.lease_ms) / 2;
         let heal = async {
             sleep(QUEUE_TIME).await;
             match kind {

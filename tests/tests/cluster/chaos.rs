@@ -9,6 +9,6 @@ async fn transfers_survive_every_kind_of_take_over() -> Result<()> {
     let chaos = chaos.arg("--covenant").arg(binary()?);
     let report = chaos.timeout(Duration::from_secs(400)).json(0).await?;
     report.has("holds=true not_met=[]")?;
-    ensure!(report.number("injected.kinds.kill_owner.longest_held_ms")? > 750.0);
+    ensure!(report.number("injected.kinds.pause_owner.longest_held_ms")? > 750.0);
     Ok(())
 }

@@ -4,9 +4,12 @@ use covenant_client::{Client, Error, Link, bounded};
 use covenant_proto::v1::cluster_service_client::ClusterServiceClient;
 use covenant_proto::v1::operator_service_client::OperatorServiceClient;
 use covenant_proto::v1::{GetClusterRequest, GetFiguresRequest};
+use covenant_tests::chaos::proxy::Proxy;
 use covenant_tests::etcd::Etcd;
 use covenant_tests::prelude::*;
 use covenant_tests::python;
+use covenant_tests::server::free_port;
+use futures_util::future::try_join_all;
 
 /// Three coordinators. Both ledgers know only the standby c3, and B is the one in Python.
 async fn through_a_standby(plan: Plan) -> Result<Cluster> {
@@ -139,4 +142,44 @@ async fn all_addresses_of_a_name_are_asked_and_a_single_machine_is_not_as_root()
         Ok(())
     })
     .await
+}
+
+#[tokio::test]
+async fn one_address_of_a_balancer_leads_to_the_owner_past_dead_and_frozen_members() -> Result<()> {
+    let etcd = Etcd::start(1, "").await?;
+    let mut plan = Plan::new()?.on_etcd(&etcd, 3)?;
+    let (mut members, mut reserved) = (Vec::new(), Vec::new());
+    for launch in plan.others.iter_mut().chain([&mut plan.coordinator]) {
+        let (nowhere, port) = free_port()?;
+        *launch = launch.clone().argument(format!("--advertise=http://{nowhere}"));
+        members.push(launch.address());
+        reserved.push(port);
+    }
+    // With a balancer of its own, a client meets the members strictly in turn.
+    let balancers = try_join_all([(); 4].map(|()| Proxy::balancing(members.clone()))).await?;
+    let words = python::ledger().await?;
+    let plan = plan.with(Who::LedgerA, |ledger| ledger.joining(&balancers[0].url()));
+    let plan = plan.with(Who::LedgerB, |ledger| {
+        ledger.joining(&balancers[1].url()).program(words)
+    });
+    let (mut cluster, client) = (plan.start().await?, Client::new(&balancers[2].url())?);
+    let command = |line: &str| covenant(format!("{line} --endpoint {}", balancers[3].url()));
+    let commits = async |id| {
+        let transfer = Transfer::new(id, 1).within(WAIT_LIMIT).completed();
+        client
+            .execute(&transfer.transaction(), WAIT_LIMIT)
+            .await?
+            .is("COMMITTED")?;
+        command(&format!("tx get {id}")).exits(0).await
+    };
+    commits("first").await?;
+    command("cluster hand-over --to c2 --reason test --yes")
+        .exits(0)
+        .await?;
+    cluster.coordinator.kill()?;
+    commits("past-a-dead-member").await?;
+    cluster.member(1).process().pause()?;
+    commits("past-a-frozen-owner").await?;
+    assert_eq!(cluster.bob().await?, 3);
+    Ok(())
 }

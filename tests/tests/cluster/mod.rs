@@ -2,6 +2,7 @@
 
 mod chaos;
 mod copy;
+mod doubts;
 mod finding;
 mod guide;
 mod idle;

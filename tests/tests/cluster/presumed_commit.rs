@@ -38,7 +38,8 @@ async fn a_takeover_aborts_before_the_decision_and_commits_after_it() -> Result<
     let mut plan = Plan::new()?
         .with_tls()?
         .on_etcd(&etcd, 2)?
-        .set("etcd.lease_ms", LONG_LEASE_MS);
+        .set("etcd.lease_ms", LONG_LEASE_MS)
+        .set("etcd.wait_for_lease", true);
     plan.others[0] = plan.others[0]
         .clone()
         .watched()?

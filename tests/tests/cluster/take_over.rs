@@ -14,10 +14,12 @@ use covenant_tests::rogue::{Rogue, message, only_rogue};
 pub(crate) const LONG_LEASE_MS: u64 = 600_000;
 pub(crate) const SHORT_LEASE_MS: u64 = 4_000;
 
+/// A killed owner keeps the log until its lease ends, so that a test chooses the moment of the takeover.
 pub(crate) fn plan(etcd: &Etcd, coordinators: usize) -> Result<Plan> {
     Ok(Plan::new()?
         .on_etcd(etcd, coordinators)?
-        .set("etcd.lease_ms", LONG_LEASE_MS))
+        .set("etcd.lease_ms", LONG_LEASE_MS)
+        .set("etcd.wait_for_lease", true))
 }
 
 /// Lets a standby take over at once.

@@ -21,3 +21,4 @@ mod restores;
 mod rust;
 mod servers;
 mod snapshots;
+mod takeovers;

@@ -9,13 +9,13 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use covenant_net::Credentials;
-use covenant_proto::v1::{ClusterMember, ClusterView, MemberRole};
+use covenant_proto::v1::{ClusterMember, ClusterView, LackedDatabase, MemberRole};
 
 use crate::log::{Log, Owner, Presence};
 use crate::settings::given;
 use crate::space::Space;
 use crate::view::View;
-use crate::{Error, Replica, Settings, lock};
+use crate::{Databases, Error, Replica, Settings, lock};
 pub use leadership::Tenure;
 
 /// How long a member that stops waits for etcd.
@@ -78,6 +78,7 @@ impl Member {
             address: address.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             reads_pulses: true,
+            answers_doubts: !settings.wait_for_lease,
             ..Presence::default()
         };
         let (log, replica) = (Log::new(settings)?, replica()?);
@@ -142,12 +143,38 @@ impl Member {
         self.space().problems()
     }
 
-    /// The other members that can take over, the least behind first.
+    /// The other members that can take over: first those that lack the fewest databases, and then the least behind.
     pub fn standbys(&self) -> Vec<ClusterMember> {
         let mut members = self.cluster().members;
         members.retain(|one| one.role() == MemberRole::Standby && one.address != self.address);
-        members.sort_by_key(|one| one.behind_bytes);
+        let view = lock(&self.view);
+        members.sort_by_key(|one| (view.rank(&one.address), one.behind_bytes));
         members
+    }
+
+    /// Tells the cluster what the tests of this member's databases have found.
+    pub fn report_databases(&self, databases: Databases) {
+        let databases = Some(databases);
+        let mut presence = lock(&self.presence);
+        if presence.databases != databases {
+            presence.databases = databases;
+            self.changed.notify_one();
+        }
+    }
+
+    /// The databases that the live members other than the owner lack.
+    pub fn lacked_databases(&self) -> Vec<LackedDatabase> {
+        let view = lock(&self.view);
+        let standbys = view.live_beside(view.owner().map_or("", |owner| &owner.address));
+        let lacked = standbys.flat_map(|seen| {
+            let Presence { name, address, .. } = &seen.presence;
+            view.lacked_by(address).into_iter().map(|one| LackedDatabase {
+                standby: name.clone(),
+                address: address.clone(),
+                ..one
+            })
+        });
+        lacked.collect()
     }
 
     /// The other live members' warnings about certificates that expire soon.

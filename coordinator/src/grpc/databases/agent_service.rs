@@ -30,7 +30,21 @@ const MAX_TEXT_BYTES: usize = 512;
 
 type Frame = Result<AttendResponse, Status>;
 
-pub(crate) struct AgentApi(pub(crate) Handle);
+pub(crate) struct AgentApi {
+    handle: Handle,
+    /// After this long a silence, another agent may have replaced one (A25).
+    lease_ms: u64,
+}
+
+impl AgentApi {
+    pub(crate) fn new(handle: Handle, crate::Config { sessions, etcd, .. }: &crate::Config) -> Self {
+        let mut lease_ms = sessions.keep_alive_interval_ms + sessions.keep_alive_timeout_ms;
+        if etcd.is_on() {
+            lease_ms = lease_ms.min(etcd.lease_ms);
+        }
+        Self { handle, lease_ms }
+    }
+}
 
 /// The database that a call is made for. Only its agent may make it.
 pub(super) fn agent(peer: &Peer, database: &str) -> Result<Name, Status> {
@@ -62,7 +76,11 @@ impl AgentService for AgentApi {
                 ))),
             })
         };
-        self.0.call(describe).await.map(Response::new)
+        let mut response = Response::new(self.handle.call(describe).await?);
+        response
+            .metadata_mut()
+            .insert(covenant_agent::xa::LEASE_HEADER, self.lease_ms.into());
+        Ok(response)
     }
 
     async fn judge_branch(&self, request: Request<JudgeBranchRequest>) -> Rpc<JudgeBranchResponse> {
@@ -77,17 +95,19 @@ impl AgentService for AgentApi {
         let branch = id.ok_or_else(foreign)?.branch;
         let (asker, asked) = (name.clone(), branch.clone());
         let found = if *fence {
-            self.0
+            self.handle
                 .call(move |driver| driver.sweep(&asker, &asked))
                 .await?
                 .wait()
                 .await?
         } else {
-            self.0.call(move |driver| driver.transaction_of(&asked)).await?
+            self.handle
+                .call(move |driver| driver.transaction_of(&asked))
+                .await?
         };
         let judge =
             move |driver: &mut Driver| Ok(judged(driver.feed.losses.verdict(&name, &branch, &found.view)));
-        self.0.call(judge).await.map(Response::new)
+        self.handle.call(judge).await.map(Response::new)
     }
 
     async fn get_committed_operation(
@@ -98,7 +118,7 @@ impl AgentService for AgentApi {
         let xid = request.into_inner().xid.map(ids::from_xid);
         let xid = xid.ok_or_else(|| invalid("xid", "it is required: the attempt"))?;
         let mut answer = GetCommittedOperationResponse::default();
-        if let Some(view) = self.0.call(move |driver| driver.committed(xid)).await? {
+        if let Some(view) = self.handle.call(move |driver| driver.committed(xid)).await? {
             let branch = view.branches.iter().find(|one| one.participant == name);
             let operation = branch.and_then(|one| one.operation.0.as_deref());
             answer.transaction_id = view.transaction_id.to_string();
@@ -108,10 +128,10 @@ impl AgentService for AgentApi {
     }
 
     async fn attend(&self, request: Request<Streaming<AttendRequest>>) -> Rpc<Self::AttendStream> {
-        if self.0.phase.borrow().is_starting() {
+        if self.handle.phase.borrow().is_starting() {
             return Err(refusal::by_machine(Refusal::Recovering));
         }
-        let (handle, (frames, queued)) = (self.0.clone(), mpsc::channel(MAX_QUEUED_FRAMES + 1));
+        let (handle, (frames, queued)) = (self.handle.clone(), mpsc::channel(MAX_QUEUED_FRAMES + 1));
         // The stream's last status has a place even when the queue is full.
         let last = frames.clone().try_reserve_owned();
         let last = last.expect("a new queue has room");

@@ -65,6 +65,21 @@ impl Needs {
         }
     }
 
+    pub(super) fn of_standbys(&mut self, driver: &Driver) {
+        let leadership = driver.lifecycle.leadership.iter();
+        for lacked in leadership.flat_map(|one| one.member().lacked_databases()) {
+            let detail = || {
+                format!(
+                    "the standby {} could not commit in it: {}",
+                    lacked.standby, lacked.problem
+                )
+            };
+            if let Ok(name) = Name::new(&lacked.database) {
+                self.add_of_database("STANDBY_LACKS_DATABASE", detail, &name, "");
+            }
+        }
+    }
+
     fn of_branch(&mut self, name: &Name, one: &DatabaseBranch, late_from: UnixMillis) {
         let deadline = databases::millis(one.deadline);
         let (code, what) = match one.state() {

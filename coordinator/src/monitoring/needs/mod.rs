@@ -58,6 +58,7 @@ const CODES: &[&str] = &[
     "CERTIFICATE_EXPIRING",
     "TLS_FILES",
     "NO_STANDBY",
+    "STANDBY_LACKS_DATABASE",
     "ETCD_FULL",
     "ETCD_FILLING",
     "ETCD_NOT_COMPACTED",
@@ -107,6 +108,7 @@ impl Needs {
         needs.of_services();
         needs.of_gate(&driver.operators.gate.overview());
         needs.of_databases(driver, now, too_long_ms);
+        needs.of_standbys(driver);
         needs.of_delayed_sagas(driver, now.saturating_sub(too_long_ms));
         // Stuck sagas come last, because they can be so many that they fill the list.
         needs.of_sagas(driver);

@@ -7,6 +7,7 @@ mod probes;
 mod waits;
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use covenant_agent::xa::XaId;
 use mysql_async::prelude::Queryable;
@@ -39,7 +40,16 @@ pub(crate) const LOADING: &str = "SELECT 1 FROM information_schema.tables WHERE 
      AND table_name = 'covenant_mark' AND create_time > NOW() - INTERVAL 10 MINUTE AND create_time > \
      (SELECT create_time FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = 'covenant_proof')";
 
-pub(crate) async fn open(address: &Address, is_new: bool) -> Result<Link, Error> {
+/// MySQL has no timeout for transactions alone, so these are the session's, until [`RESET`].
+pub(crate) fn begin(max_silence: Duration) -> String {
+    let limit = max_silence.as_secs();
+    format!("SET wait_timeout = {limit}, net_read_timeout = {limit}, net_write_timeout = {limit}; BEGIN")
+}
+
+pub(crate) const RESET: &str =
+    "; SET wait_timeout = DEFAULT, net_read_timeout = DEFAULT, net_write_timeout = DEFAULT";
+
+pub(crate) async fn open(address: &Address, is_new: bool) -> Result<Option<Link>, Error> {
     let mut connection = address.connect().await?;
     check_again(&mut connection, address.is_durable).await?;
     let format = match connection
@@ -51,7 +61,7 @@ pub(crate) async fn open(address: &Address, is_new: bool) -> Result<Link, Error>
     };
     Error::if_refused(check::privileges(&mut connection, format.is_none()).await?)?;
     match format {
-        None if !is_new => return Err(Error::tables_missing()),
+        None if !is_new => return Ok(None),
         None => {
             Problem::warn_of(&check::side_effects(&mut connection).await?);
             for statement in include_str!("../../sql/mysql.sql").split_terminator(";\n") {
@@ -66,7 +76,7 @@ pub(crate) async fn open(address: &Address, is_new: bool) -> Result<Link, Error>
             return Err(Error::Stored(why));
         }
     }
-    Ok(connection)
+    Ok(Some(connection))
 }
 
 fn code(error: &mysql_async::Error) -> Option<u16> {
@@ -204,9 +214,15 @@ fn proofs_in(rows: Vec<Row>) -> Proofs {
     (marks, found)
 }
 
-pub(crate) async fn test_write(connection: &mut Conn, name: &str) -> Result<(), Error> {
+pub(crate) async fn test_write(
+    connection: &mut Conn,
+    name: &str,
+    max_silence: Duration,
+) -> Result<(), Error> {
+    // A statement that fails leaves the transaction open.
+    let begin = begin(max_silence);
     let write = format!(
-        "BEGIN; INSERT INTO covenant_proof VALUES (0, '{name}'); \
+        "{begin}; INSERT INTO covenant_proof VALUES (0, '{name}'); \
          DELETE p FROM covenant_proof AS p FORCE INDEX (PRIMARY) WHERE deadline = 0 AND xa_id = '{name}'; COMMIT"
     );
     connection.query_drop(write).await?;

@@ -108,7 +108,13 @@ pub(crate) async fn run(
         (database, coordinator),
         joined.tables,
         (
-            Progress::new(joined.tables, joined.identity, joined.start, joined.proven),
+            Progress::new(
+                joined.tables,
+                joined.identity,
+                joined.start,
+                joined.proven,
+                joined.max_silence,
+            ),
             joined.other_logs,
         ),
         (joined.connection, joined.instance),

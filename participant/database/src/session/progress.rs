@@ -4,6 +4,7 @@
 //! that the next inventory needs. So each write is a transaction that locks the row, and first checks what the database has.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use covenant_agent::BranchId;
 use covenant_rules::{Floor, Incarnation, Lineage, Lsn, UnixMillis, Xid};
@@ -12,8 +13,8 @@ use crate::Error;
 use crate::connection::Connection;
 use crate::tables::{self, Start, Tables};
 
-/// The most proofs that one statement looks for.
-const CHUNK: usize = 2_000;
+/// The most proofs that one statement looks for. MariaDB turns a longer list into a temporary table.
+const CHUNK: usize = 999;
 
 /// The most proofs that one transaction deletes.
 const DELETE_CHUNK: usize = 500;
@@ -31,6 +32,7 @@ pub(super) struct Step {
 pub(super) struct Progress {
     tables: Tables,
     identity: Lineage,
+    pub(super) max_silence: Duration,
     pub(super) incarnation: Incarnation,
     /// A position and a low-water mark that the database has certainly stored.
     stored: Mutex<(Lsn, Floor)>,
@@ -39,10 +41,17 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(tables: Tables, identity: Lineage, start: Start, inherited: Vec<BranchId>) -> Self {
+    pub(super) fn new(
+        tables: Tables,
+        identity: Lineage,
+        start: Start,
+        inherited: Vec<BranchId>,
+        max_silence: Duration,
+    ) -> Self {
         Self {
             tables,
             identity,
+            max_silence,
             incarnation: start.incarnation,
             stored: Mutex::new((start.position, start.marks.low_water)),
             inherited: inherited.into(),
@@ -88,8 +97,8 @@ impl Progress {
             self.tables.lock(connection).await?;
             self.check_not_restored(connection).await?;
             for branches in expected.chunks(CHUNK) {
-                let (found, _) = self.tables.proofs(connection, branches).await?;
-                Error::unless_unchanged(!found.contains(&false))?;
+                let has_all = connection.has_proofs(&self.tables.ids(branches)).await?;
+                Error::unless_unchanged(has_all)?;
             }
             let may_rise = expected.is_empty() || !connection.is_loading_dump().await?;
             let next = (
@@ -98,7 +107,7 @@ impl Progress {
             );
             self.tables.store(connection, next, step.now).await.map(|()| next)
         };
-        let next = connection.in_transaction(write).await?;
+        let next = connection.in_transaction(self.max_silence, write).await?;
         *self.stored() = next;
         if mark < next.1 {
             *inherited = Vec::new();
@@ -119,7 +128,7 @@ impl Progress {
                 connection.delete_proofs(&self.tables.ids(chunk)).await?;
                 self.check_marks(stored, self.tables.start(connection).await?)
             };
-            connection.in_transaction(delete).await?;
+            connection.in_transaction(self.max_silence, delete).await?;
         }
         Ok(())
     }

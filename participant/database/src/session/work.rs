@@ -105,7 +105,7 @@ impl<'a> Work<'a> {
         // The pool itself may have taken the last free connection.
         let mut connection = self.connect().await.inspect_err(|_| self.pool.make_room())?;
         let name = format!("test {} {:032x}", self.tables.tag, self.tables.log.0);
-        connection.test_write(&name).await
+        connection.test_write(&name, self.progress.max_silence).await
     }
 
     pub(super) async fn write<T>(&self, work: impl AsyncFnOnce(&mut Connection) -> T) -> T {

@@ -1,5 +1,7 @@
 //! Holds the SQL around a dump: what a backup notes about a database, and what makes a restored one a site's own.
 
+use std::time::Duration;
+
 use covenant_agent::xa::Tag;
 use covenant_rules::{Floor, Lineage};
 use serde::{Deserialize, Serialize};
@@ -230,7 +232,7 @@ pub async fn adopt(
     };
     let adopt = async {
         let mut connection = database.connect().await?;
-        connection.in_transaction(change).await?;
+        connection.in_transaction(Duration::from_secs(60), change).await?;
         connection.close().await;
         Ok(())
     };

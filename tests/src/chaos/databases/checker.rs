@@ -24,6 +24,8 @@ const CLAIMS: &str = "
     reports: the coordinator reports no hazard, no mismatch and no branch that needs an operator
     steps: faults struck at every step that a run of this length must reach
     takeovers: another coordinator took over
+    green: after each event, `covenant status` exits with 0 without any command
+    losses: no caller is told of a loss
     processes: no process panics or ends by itself";
 
 /// An empty check for the claim with this name.

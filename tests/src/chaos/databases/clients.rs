@@ -93,9 +93,14 @@ async fn client(system: &System, transfer: Transfer, mut dice: Dice) -> Sent {
     }
 }
 
-async fn ask(system: &System, replica: usize, number: usize, transfer: &Transfer) -> Answer {
+pub(super) async fn ask(system: &System, replica: usize, number: usize, transfer: &Transfer) -> Answer {
     let (began, shape, transfer) = (unix_now(), transfer.shape, transfer.clone());
-    let asked = timeout(ANSWER_TIMEOUT, async {
+    let limit = if system.has_defaults {
+        WAIT_LIMIT
+    } else {
+        ANSWER_TIMEOUT
+    };
+    let asked = timeout(limit, async {
         let request = wire::request(&Request { number, transfer })?;
         wire::read(wire::send(system.fronts[replica], request).await?.into_body()).await
     });

@@ -14,6 +14,7 @@ mod faults;
 mod run;
 pub mod service;
 mod system;
+mod takeovers;
 mod traps;
 mod watch;
 mod wire;

@@ -14,6 +14,7 @@ use super::checker::{self, claim};
 use super::clients;
 use super::faults::{self, Series};
 use super::system::{Role, System};
+use super::takeovers;
 use super::watch::Watch;
 use crate::chaos::checker::{Check, Verdict};
 use crate::chaos::options::Options;
@@ -51,32 +52,44 @@ async fn load_and_check(options: &Options, system: &System, directory: &Path) ->
     let mut series = Series::both(system, options.seed, options.lease_ms, &log);
     let is_over = Cell::new(false);
     let faults = async {
-        let injected = rounds(options.duration, &mut series, &watch).await;
+        let injected = async {
+            if let Some(times) = options.takeovers {
+                let found = takeovers::inject(system, options, times).await?;
+                return watch.quiet_phase_under_load().await.map(|()| found);
+            }
+            rounds(options.duration, &mut series, &watch).await?;
+            let (injected, steps) = faults::summarise(&series, options.duration);
+            Ok((injected, steps, Vec::new()))
+        };
+        let injected = injected.await;
         is_over.set(true);
         injected
     };
     let clients = clients::send(system, options.seed, options.rate, &is_over);
-    let (injected, history) = tokio::select! {
+    let (mut injected, mut history) = tokio::select! {
         ended = async { tokio::join!(faults, clients) } => ended,
         never = watch.follow() => never,
     };
+    if let Ok((_, _, sent)) = &mut injected {
+        history.append(sent);
+    }
     std::fs::write(directory.join("history.json"), serde_json::to_vec(&history)?)?;
-    injected?;
+    let (injected, of_faults, _) = injected?;
     let takeovers = watch.seen.borrow().takeovers;
     let [books, restarted] = final_books(system, &watch).await?;
     std::fs::write(directory.join("books.json"), serde_json::to_vec(&books)?)?;
 
-    let (injected, steps) = faults::summarise(&series, options.duration);
     let seen = watch.seen.into_inner();
     let mut checks = checker::check(&history, &books, &restarted);
-    checks.extend([seen.prepared, seen.recovery, seen.reports, steps]);
+    checks.extend([seen.prepared, seen.recovery, seen.reports, of_faults]);
+    checks.extend(options.takeovers.map(|_| takeovers::no_losses(&history)));
     checks.extend(options.etcd.then(|| Check {
         looked_at: takeovers,
         ..claim("takeovers")
     }));
     let figures = json!({
         "seed": options.seed,
-        "duration_ms": u64::try_from(options.duration.as_millis())?,
+        "duration_ms": options.takeovers.is_none().then_some(options.duration.as_millis()),
         "command": Options::command(),
         "servers": servers(system).await?,
         "injected": injected,

@@ -46,6 +46,9 @@ pub struct Flags {
     /// The replicas of the back service. Without any, this is the back service.
     #[arg(long)]
     back: Vec<SocketAddr>,
+    /// Use the library's own timeouts.
+    #[arg(long)]
+    defaults: bool,
 }
 
 struct Bank {
@@ -77,8 +80,14 @@ impl Bank {
     fn new(flags: &Flags) -> Result<Self> {
         let client = Client::new(&flags.coordinator)?;
         let builder = |_| {
-            let builder = Covenant::builder(client.clone()).timeout(TIMEOUT);
-            builder.lock_timeout(STEP_TIMEOUT).commit_timeout(STEP_TIMEOUT)
+            let builder = Covenant::builder(client.clone());
+            if flags.defaults {
+                return builder;
+            }
+            builder
+                .timeout(TIMEOUT)
+                .lock_timeout(STEP_TIMEOUT)
+                .commit_timeout(STEP_TIMEOUT)
         };
         let (mut databases, mut builders) = (Vec::new(), Vec::from_iter(flags.database.iter().map(builder)));
         for named in &flags.database {

@@ -24,6 +24,7 @@ use crate::chaos::replicas::Replicas;
 use crate::databases::{Database, describe};
 use crate::prelude::*;
 use crate::server::{READY_TIMEOUT, free_port};
+use crate::tls::Pki;
 
 /// The replicas of each service.
 pub(super) const REPLICAS: usize = 2;
@@ -132,7 +133,11 @@ pub(super) struct System {
     pub(super) trap: Trap,
     /// The coordinators' URLs, through their proxies.
     urls: String,
-    proxies: Vec<Proxy>,
+    /// Whether the services use the library's own timeouts, and their clients wait for as long.
+    pub(super) has_defaults: bool,
+    /// Each with the node at one of its ends, if that is only one.
+    proxies: Vec<(Option<usize>, Proxy)>,
+    pki: Option<Pki>,
     directory: PathBuf,
 }
 
@@ -150,9 +155,15 @@ impl System {
             is_quiet: Cell::new(false),
             trap: Trap::default(),
             urls: String::new(),
+            has_defaults: options.takeovers.is_some(),
             proxies: Vec::new(),
+            pki: options.takeovers.map(|_| Pki(directory.join("pki"))),
             directory: directory.to_owned(),
         };
+        if let Some(pki) = &system.pki {
+            pki.run("init")?;
+            pki.issue("operator admin")?;
+        }
         let count = system.databases.len();
         for (at, database) in system.databases.clone().into_iter().enumerate() {
             system.add(
@@ -184,7 +195,32 @@ impl System {
 
     /// A client of the coordinators.
     pub(super) fn client(&self) -> Result<Client> {
-        Ok(Client::new(&self.urls)?)
+        Ok(Client::with_link(self.coordinators[0].link_at(&self.urls)?))
+    }
+
+    /// An operator's command.
+    pub(super) fn covenant(&self, line: &str) -> Cmd {
+        let command = covenant(line).env("COVENANT_ENDPOINT", &self.urls);
+        self.pki
+            .iter()
+            .fold(command, |command, pki| command.tls(&pki.of("operator admin")))
+    }
+
+    /// The proxies in all connections of a coordinator or an agent.
+    pub(super) fn lines_of(&self, node: &Node) -> Vec<&Proxy> {
+        let is_own = |at: usize| self.nodes[at].name == node.name;
+        let own = self.proxies.iter().filter(|(at, _)| at.is_some_and(is_own));
+        let mut lines = Vec::from_iter(own.map(|(_, proxy)| proxy));
+        if let (Role::Coordinator(at), Some(replicas)) = (node.role, &self.replicas) {
+            lines.extend(&replicas.proxies[at]);
+        }
+        lines
+    }
+
+    /// In a run with TLS, issues credentials for `ROLE NAME`. The result gives them to a command.
+    fn credentials(&self, who: &str) -> Result<impl Fn(Cmd) -> Cmd + use<>> {
+        let files = self.pki.as_ref().map(|pki| pki.issue(who)).transpose()?;
+        Ok(move |command| files.as_deref().into_iter().fold(command, Cmd::tls))
     }
 
     /// The indexes of the nodes with this role.
@@ -226,7 +262,7 @@ impl System {
         let proxy = Proxy::start(to).await?;
         proxy.tap(self.trap.at(place));
         let address = proxy.address();
-        self.proxies.push(proxy);
+        self.proxies.push((place.node, proxy));
         Ok(address)
     }
 
@@ -238,15 +274,14 @@ impl System {
     }
 
     async fn add_coordinators(&mut self, options: &Options, inside: usize) -> Result<()> {
-        let url = self.named_url(inside, Line::AgentSql, None).await?;
-        let launch = Launch::coordinator(&self.directory.join("c1"))?.argument(format!("--database={url}"));
+        let launch = Launch::coordinator(&self.directory.join("c1"))?;
         let place = |line| Place {
             line,
             database: None,
             node: None,
         };
         if options.etcd {
-            let (replicas, launches) = Replicas::start(&launch, options.lease_ms).await?;
+            let (replicas, launches) = Replicas::start(&launch, options.lease_ms, self.pki.as_ref()).await?;
             for (at, proxy) in replicas.proxies.iter().flat_map(|own| own.iter().enumerate()) {
                 let line = if at == 0 { Line::Coordinator } else { Line::Etcd };
                 proxy.tap(self.trap.at(place(line)));
@@ -258,6 +293,10 @@ impl System {
             (self.urls, self.coordinators) = (format!("http://{proxy}"), vec![launch]);
         }
         for (at, launch) in self.coordinators.clone().into_iter().enumerate() {
+            let url = self
+                .named_url(inside, Line::AgentSql, Some(self.nodes.len()))
+                .await?;
+            let launch = launch.argument(format!("--database={url}"));
             self.add_process(format!("c{}", at + 1), Role::Coordinator(at), move || {
                 launch.command()
             });
@@ -269,9 +308,17 @@ impl System {
         let url = self
             .named_url(database, Line::AgentSql, Some(self.nodes.len()))
             .await?;
-        let line = format!("database run {url} --coordinator {}", self.urls);
+        let mut urls = Vec::new();
+        for url in self.urls.clone().split(',') {
+            let (scheme, address) = url.split_once("://").context("no scheme")?;
+            let own = Proxy::start(address.parse()?).await?;
+            urls.push(format!("{scheme}://{}", own.address()));
+            self.proxies.push((Some(self.nodes.len()), own));
+        }
+        let line = format!("database run {url} --coordinator {}", urls.join(","));
+        let secured = self.credentials(&format!("participant {}", self.databases[database].name))?;
         let name = format!("{}-agent-{number}", self.databases[database].name);
-        self.add_process(name, Role::Agent(database), move || Ok(covenant(&line)));
+        self.add_process(name, Role::Agent(database), move || Ok(secured(covenant(&line))));
         Ok(())
     }
 
@@ -304,7 +351,10 @@ impl System {
                 )
                 .await?,
             );
-            let command = move || Ok(Cmd::new(this_program()?).words(&words));
+            words.extend(self.has_defaults.then_some(" --defaults"));
+            let names = Vec::from_iter(self.databases.iter().map(|one| &*one.name)).join(",");
+            let secured = self.credentials(&format!("caller {name}-{number} --database {names}"))?;
+            let command = move || Ok(secured(Cmd::new(this_program()?).words(&words)));
             self.add_process(format!("{name}-{number}"), role, command).listen = Some(listen);
         }
         Ok(proxies)

@@ -44,6 +44,8 @@ pub(super) enum Step {
     Proof,
     /// The agent's rollback of a branch.
     Rollback,
+    /// The agent's write of its mark, under a lock. It belongs to no transaction, so it is not in [`Step::ALL`].
+    Marks,
 }
 
 impl Step {
@@ -76,6 +78,7 @@ impl Step {
             Self::Commit => (Line::AgentSql, &["COMMIT PREPARED", "XA COMMIT"]),
             Self::Proof => (Line::AgentSql, &["proof WHERE deadline IN", PROOF_PARAMETERS]),
             Self::Rollback => (Line::AgentSql, &["ROLLBACK PREPARED", "XA ROLLBACK"]),
+            Self::Marks => (Line::AgentSql, &["mark SET low_counter"]),
         }
     }
 }
@@ -109,7 +112,7 @@ pub(super) struct Place {
     pub(super) line: Line,
     /// The database behind it.
     pub(super) database: Option<usize>,
-    /// The only service or agent at one of its ends, as an index of the system's nodes.
+    /// The only process at one of its ends, as an index of the system's nodes.
     pub(super) node: Option<usize>,
 }
 

@@ -2,12 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use covenant_client::{Error, Link, bounded};
+use covenant_client::{Error, Link, Refusal, bounded};
 use covenant_kit::object::Object;
 use covenant_kit::table::column;
 use covenant_operator::orders::next_owner;
 use covenant_proto::v1::cluster_service_client::ClusterServiceClient;
-use covenant_proto::v1::{ClusterMember, ClusterView, GetClusterRequest, HandOverRequest, MemberRole};
+use covenant_proto::v1::standby_service_client::StandbyServiceClient;
+use covenant_proto::v1::{
+    ClusterMember, ClusterView, ForceHandOverRequest, GetClusterRequest, HandOverRequest, LackedDatabase,
+    ListLackedDatabasesRequest, MemberRole,
+};
+use tonic::transport::Channel;
 
 use crate::admin::{AdminCommandArgs, COMMAND_TIMEOUT, answered, with_next_step};
 use crate::args::{EndpointArgs, READ_TIMEOUT};
@@ -17,8 +22,8 @@ use crate::view::status::{ETCD, MEMBERS, cluster};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Show which coordinator owns the log, and how far behind each standby is. This also works when there is no
-    /// owner.
+    /// Show which coordinator owns the log, how far behind each standby is, and which databases it lacks. This also
+    /// works when there is no owner.
     #[command(after_help = "Exit codes:
   0   there is an owner
   1   there is none
@@ -37,12 +42,15 @@ The etag is the term that `covenant cluster list` shows.
 Exit codes:
   0   done
   1   you did not confirm, or another coordinator took the log
-  6   the standby does not exist or cannot take over
+  6   the standby does not exist, cannot take over, or lacks a database
   7   no answer: the command may have taken effect")]
     HandOver {
-        /// The standby's name or address. Default: the most up-to-date standby.
+        /// The standby's name or address. Default: the one that lacks the fewest databases, and is most up to date.
         #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         to: Option<String>,
+        /// Hand over even if the standby lacks a database that the owner reaches. Transactions in it then abort.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         args: AdminCommandArgs,
     },
@@ -50,11 +58,18 @@ Exit codes:
 
 pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     let (endpoint, output) = match verb {
-        Verb::HandOver { to, args } => return hand_over(to, &args).await,
+        Verb::HandOver { to, force, args } => return hand_over(to, force, &args).await,
         Verb::List { endpoint, output } => (endpoint, output),
     };
-    let seen = view(endpoint.client()?.link()).await?;
-    let shown = cluster(&seen);
+    let client = endpoint.client()?;
+    let (seen, lacked) = (view(client.link()).await?, lacked(client.link()).await?);
+    let is_whole = lacked.is_empty();
+    let shown = cluster(&seen).with_list("lacked_databases", lacked);
+    let lacks = [
+        column("STANDBY", "standby"),
+        column("LACKS-DATABASE", "database"),
+        column("WHY", "problem"),
+    ];
     let summary = [
         column("LOG", "log"),
         column("TERM", "term").right(),
@@ -64,11 +79,13 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
         column("PROBLEM", "problem"),
     ];
     output.one(&shown, |wide| {
-        vec![
+        let mut tables = vec![
             Table::of(MEMBERS, shown.list("members"), wide),
             Table::of(&summary, [&shown], wide),
             Table::of(ETCD, [&shown], wide),
-        ]
+        ];
+        tables.extend((!is_whole).then(|| Table::of(&lacks, shown.list("lacked_databases"), wide)));
+        tables
     })?;
     let has_owner = seen.members.iter().any(|one| one.role() == MemberRole::Owner);
     if !has_owner {
@@ -87,7 +104,52 @@ async fn view(link: &Link) -> Result<ClusterView, Error> {
     Ok(answer.into_inner().cluster.unwrap_or_default())
 }
 
-async fn hand_over(to: Option<String>, args: &AdminCommandArgs) -> Result<Exit, Failure> {
+async fn lacked(link: &Link) -> Result<Vec<Object>, Error> {
+    let call = |channel, until| async move {
+        StandbyServiceClient::new(channel)
+            .list_lacked_databases(bounded(ListLackedDatabasesRequest {}, until))
+            .await
+            .map(|answer| answer.into_inner().databases)
+            .or_else(|status| {
+                // An older owner does not know the call, and an older standby refuses it.
+                let is_older = status.code() == tonic::Code::Unimplemented
+                    || Refusal::from_status(&status).is_some_and(|why| why.reason == "NOT_OWNER");
+                if is_older { Ok(Vec::new()) } else { Err(status) }
+            })
+    };
+    let shown = |one: &LackedDatabase| {
+        Object::default()
+            .with("standby", &one.standby)
+            .with("address", &one.address)
+            .with("database", &one.database)
+            .with("problem", &one.problem)
+            .with("owner_reaches", one.owner_reaches)
+    };
+    Ok(link.ask(READ_TIMEOUT, call).await?.iter().map(shown).collect())
+}
+
+/// Sends the command, and returns the successor. It is forced only after a refusal, which an older owner never gives.
+async fn send(
+    channel: Channel,
+    request: HandOverRequest,
+    force: bool,
+    until: tokio::time::Instant,
+) -> tonic::Result<Option<ClusterMember>> {
+    let lacks =
+        |status: &_| Refusal::from_status(status).is_some_and(|why| why.reason == "STANDBY_LACKS_DATABASE");
+    let mut cluster = ClusterServiceClient::new(channel.clone());
+    match cluster.hand_over(bounded(request.clone(), until)).await {
+        Err(status) if force && lacks(&status) => {
+            let hand_over = Some(request);
+            let forced = bounded(ForceHandOverRequest { hand_over }, until);
+            let answer = StandbyServiceClient::new(channel).force_hand_over(forced).await?;
+            Ok(answer.into_inner().successor)
+        }
+        answer => Ok(answer?.into_inner().successor),
+    }
+}
+
+async fn hand_over(to: Option<String>, force: bool, args: &AdminCommandArgs) -> Result<Exit, Failure> {
     let (link, confirm) = (args.endpoint.client()?.link().clone(), &args.admin.confirm);
     let look = format!("covenant cluster list{}", args.endpoint.to_option());
     let term = match &confirm.etag {
@@ -107,14 +169,11 @@ async fn hand_over(to: Option<String>, args: &AdminCommandArgs) -> Result<Exit, 
             term,
             validate_only,
         };
-        move |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move { ClusterServiceClient::new(channel).hand_over(request).await }
-        }
+        move |channel, until| send(channel, request.clone(), force, until)
     };
     let planned = link.ask(READ_TIMEOUT, call(to.unwrap_or_default(), true)).await;
     let planned = planned.map_err(|error| with_next_step(error.into(), &look))?;
-    let successor = planned.into_inner().successor.unwrap_or_default();
+    let successor = planned.unwrap_or_default();
     if confirm.dry_run {
         say("nothing was done; this coordinator would become the owner");
         return show(args.output, &successor, term + 1, None).map(|()| Exit::Done);

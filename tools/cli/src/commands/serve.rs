@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use covenant_coordinator::config::Retention;
 use covenant_coordinator::{Config, Error, Listeners, Setup, serve_with};
-use covenant_database::Route;
+use covenant_database::{Handle, Route};
 use covenant_net::Gate;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
-use super::database::{AgentArgs, Databases};
+use super::database::{AgentArgs, Databases, test_access};
 use crate::exit::{Exit, Failure};
 use crate::init::InitArgs;
 use crate::logging::LogArgs;
@@ -111,7 +111,11 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     // An agent opens its next connection only after the last one has failed.
     let (connect, connections) = mpsc::channel(databases.len() + 1);
     setup.local = (databases.len() > 0).then_some(connections);
-    let (_agents, states) = databases.start(&Route::Local(connect));
+    let (agents, states) = databases.start(&Route::Local(connect));
+    setup.serving = Some(Box::new(move || agents.iter().for_each(Handle::wake)));
+    let tested = config.etcd.is_on().then(|| Databases::named(&args.databases));
+    let (_tests, results) = tested.transpose()?.map(test_access).unzip();
+    setup.databases = results;
     let has_agents = setup.local.is_some();
     let ready = move |about| match has_agents {
         true => drop(tokio::spawn(async {

@@ -218,7 +218,10 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
         ("SAGA_DELAYED", ..) => format!("covenant saga get{endpoint} -- {}", quoted(&need.saga_id)),
         ("SERVICE_AWAY" | "SERVICE_FAILING", ..) => format!("covenant participant list --services{endpoint}"),
         ("DEAD_LETTERS", ..) => format!("covenant event dead list{endpoint}"),
-        ("NO_STANDBY" | "ETCD_FULL" | "ETCD_FILLING" | "ETCD_NOT_COMPACTED", ..) => {
+        (
+            "NO_STANDBY" | "STANDBY_LACKS_DATABASE" | "ETCD_FULL" | "ETCD_FILLING" | "ETCD_NOT_COMPACTED",
+            ..,
+        ) => {
             format!("covenant cluster list{endpoint}")
         }
         ("DISK_FULL", ..) => "df".to_owned(),

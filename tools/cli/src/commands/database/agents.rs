@@ -25,7 +25,7 @@ pub(crate) struct AgentArgs {
 }
 
 /// The databases that were named.
-pub(crate) struct Databases(Vec<(Name, Database)>);
+pub(crate) struct Databases(pub(super) Vec<(Name, Database)>);
 
 impl Databases {
     /// As [`Databases::named`], for agents.

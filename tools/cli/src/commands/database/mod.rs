@@ -1,5 +1,6 @@
 //! `covenant database` runs the agents of databases in a process of their own, checks a database, and queries several.
 
+mod access;
 mod agents;
 mod query;
 
@@ -13,6 +14,7 @@ use crate::logging::LogArgs;
 use crate::output::{Output, write};
 use crate::servers;
 use crate::stop::{StopArgs, unless_stopped};
+pub(crate) use access::test_access;
 pub(crate) use agents::{AgentArgs, Databases};
 
 #[derive(clap::Subcommand)]
