@@ -317,7 +317,7 @@ func (t *transaction) cleanUp() {
 		released := t.release(t.root.work)
 		if isAbandoned {
 			// Only the coordinator can find the branches of a receipt that was lost.
-			t.covenant.inBackground(released, t.id, func(ctx context.Context) error { return t.covenant.client.AbandonTransaction(ctx, t.id) })
+			t.covenant.inBackground(released, t.id, abandonTimeout, func(ctx context.Context) error { return t.covenant.client.AbandonTransaction(ctx, t.id) })
 		}
 		if isAbandoned || isVictim || t.isTest {
 			// Other transactions should get their locks before this one runs again.

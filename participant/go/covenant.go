@@ -28,9 +28,11 @@ import (
 )
 
 const (
-	// releaseTimeout is how long ReleaseBranches and AbandonTransaction are tried. The agents' sweep rolls back what they do not reach.
+	// releaseTimeout is how long ReleaseBranches is tried, and how long anybody waits for it or for AbandonTransaction.
 	releaseTimeout = time.Second
-	// maxReleases is the most such calls that are under way. Further ones are left to the sweep.
+	// abandonTimeout is how long AbandonTransaction is tried. It outlasts a takeover from a frozen owner.
+	abandonTimeout = 10 * time.Second
+	// maxReleases is the most such calls that are waited for. Further ones are left to the sweep.
 	maxReleases = 256
 )
 
@@ -163,7 +165,7 @@ func (t *transaction) release(dropped *work) *sync.WaitGroup {
 		return calls
 	}
 	for _, lists := range dropped.listsToRelease(t.stamp) {
-		c.inBackground(calls, t.id, func(ctx context.Context) error {
+		c.inBackground(calls, t.id, releaseTimeout, func(ctx context.Context) error {
 			return c.client.ReleaseBranches(ctx, &covenantv1.ReleaseBranchesRequest{TransactionId: t.id, Branches: lists})
 		})
 	}
@@ -171,18 +173,24 @@ func (t *transaction) release(dropped *work) *sync.WaitGroup {
 }
 
 // inBackground sends a request that only saves time, so it is left out if too many are under way.
-func (c *Covenant) inBackground(calls *sync.WaitGroup, id string, send func(context.Context) error) {
+func (c *Covenant) inBackground(calls *sync.WaitGroup, id string, limit time.Duration, send func(context.Context) error) {
 	select {
 	case c.releases <- struct{}{}:
 	default:
 		return
 	}
-	calls.Go(func() {
-		defer func() { <-c.releases }()
-		ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
+	calls.Add(1)
+	done := sync.OnceFunc(func() {
+		<-c.releases
+		calls.Done()
+	})
+	go func() {
+		defer done()
+		defer time.AfterFunc(releaseTimeout, done).Stop()
+		ctx, cancel := context.WithTimeout(context.Background(), limit)
 		defer cancel()
 		if err := send(ctx); err != nil {
 			c.log.Warn("covenant: branches may stay prepared until their deadline", "transaction_id", id, "error", err)
 		}
-	})
+	}()
 }

@@ -11,7 +11,7 @@ use crate::log::Presence;
 use crate::member::Task;
 use crate::pulse::Pulse;
 use crate::view::{ANNOUNCE_PERIOD, DISCONNECTED_AFTER, Seen};
-use crate::{Error, Member, lock};
+use crate::{Access, Databases, Error, Member, lock};
 
 /// How long a member waits for etcd to answer about a pulse. If its own is not confirmed, it writes its key instead.
 const PULSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,7 +39,12 @@ async fn announce(member: &Member) -> Result<(), Error> {
     );
     let is_idle = may_be_idle && pulse.beat(&member.log.etcd, PULSE_TIMEOUT).await;
     let certificate = member.credentials.certificate();
-    let can_take_over = member.progress().0 && member.own_problem().is_none();
+    let has_untested = |all: &Databases| all.values().any(|one| *one == Access::Untested);
+    let is_testing = lock(&member.presence)
+        .databases
+        .as_ref()
+        .is_some_and(has_untested);
+    let can_take_over = member.progress().0 && !is_testing && member.own_problem().is_none();
     let presence = Presence {
         durable: member.replica.durable().filter(|_| !member.replica.is_gone()),
         can_take_over,

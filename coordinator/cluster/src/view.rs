@@ -89,7 +89,7 @@ impl View {
                     since: now,
                     pulsed: None,
                     has_changed: has_looked,
-is_deposed: false,
+                    is_deposed: false,
                 }),
             );
         }

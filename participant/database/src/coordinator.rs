@@ -126,6 +126,7 @@ impl Coordinator {
         }
         let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
         match Refusal::from_status(status) {
+            Some(refusal) if refusal.reason == "SESSION_OUTDATED" => Error::Replaced,
             Some(refusal) if refusal.kind != RefusalKind::Unavailable => Error::Refused(refusal.to_string()),
             _ if status.code() == Code::Unimplemented => {
                 Error::Refused("it is too old for databases, or is another kind of server".into())

@@ -26,6 +26,9 @@ const MAX_UNSENT_FRAMES: usize = 1_024;
 /// How often an old copy is compared again while the agent is refused.
 const INVENTORY_PERIOD: Duration = Duration::from_secs(5);
 
+/// How long an agent that has stood by lets the other one join a coordinator that has just started.
+const HEAD_START: Duration = Duration::from_millis(500);
+
 /// A database's identity and low-water mark, and the highest attempt that the coordinator expects of it.
 type Compared = (Lineage, Floor, Option<Xid>);
 
@@ -36,6 +39,8 @@ pub(crate) struct Memory {
     own: Option<Incarnation>,
     /// What the last inventory found to be an old copy, and when.
     old_copy: Option<(Compared, Instant)>,
+    /// Whether another agent had the name at the last attempt that reached the coordinator.
+    has_stood_by: bool,
     /// Counts the Hellos.
     connections: u64,
     /// The highest position that the last session saw, and its log.
@@ -92,9 +97,15 @@ pub(crate) async fn join(
     let log = coordinator.log().await?;
     // The session that holds the name may be this agent's own, whose end the coordinator has not noticed yet.
     if log.is_joined && memory.own.is_none() {
+        memory.has_stood_by = true;
         return Err(Error::Replaced);
     }
     let holder = coordinator.holder().await?;
+    // If both joined at once, the later one would end the other's session in the middle of the first commits.
+    if std::mem::take(&mut memory.has_stood_by) && holder.incarnation == 0 {
+        tokio::time::sleep(HEAD_START).await;
+        return Err(Error::Replaced);
+    }
     let is_new = log.acknowledged.is_none() && holder.identity.is_none();
     let connection = database.open(is_new.then_some(log.max_silence)).await?;
     let mut connection = connection.ok_or_else(Error::tables_missing)?;

@@ -18,6 +18,8 @@ use crate::Error;
 
 /// The longest wait for a call that a transaction can do without.
 pub(crate) const BRIEF_WAIT: Duration = Duration::from_secs(1);
+/// How long AbandonTransaction is tried in the background. It outlasts a takeover from a frozen owner.
+const ABANDON_TIME: Duration = Duration::from_secs(10);
 /// The time from an answer, or a try to get one, to the next try. Transactions then soon follow a step of the coordinator's
 /// clock, and few of them wait for a coordinator that is down.
 const RENEW_PAUSE: Duration = Duration::from_secs(5);
@@ -157,8 +159,9 @@ impl Directory {
     /// Says that a transaction will never commit, so that the branches of its lost receipts end. If that fails, the sweep
     /// ends them.
     pub(crate) async fn abandon(&self, transaction_id: &str) {
-        let call = |channel, until| {
-            let transaction_id = transaction_id.to_owned();
+        let (client, transaction_id) = (self.client.clone(), transaction_id.to_owned());
+        let call = move |channel, until| {
+            let transaction_id = transaction_id.clone();
             let request = bounded(AbandonTransactionRequest { transaction_id }, until);
             async move {
                 DatabaseServiceClient::new(channel)
@@ -166,7 +169,8 @@ impl Directory {
                     .await
             }
         };
-        let _ = timeout(BRIEF_WAIT, Box::pin(self.client.link().ask(BRIEF_WAIT, call))).await;
+        let sending = tokio::spawn(async move { drop(client.link().ask(ABANDON_TIME, call).await) });
+        let _ = timeout(BRIEF_WAIT, sending).await;
     }
 
     /// Tells the coordinator in the background that a database fails transactions, at most once in [`BRIEF_WAIT`].

@@ -8,12 +8,12 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use http::Uri;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 use tower::BoxError;
@@ -28,6 +28,9 @@ const CONNECT_SEARCH: Duration = Duration::from_millis(600);
 
 /// A search restarts after this time, with new connections and new DNS answers.
 const WATCH_SEARCH: Duration = Duration::from_secs(1);
+
+/// How long the result of a search is used for new connections.
+const REDIAL_TIME: Duration = Duration::from_secs(3);
 
 /// Silent periods before the dialer looks for the owner. By default a coordinator pings an idle connection every 2 s.
 const SILENT_PERIODS: u32 = 9;
@@ -58,13 +61,15 @@ pub fn addresses(list: &str) -> Result<Vec<Uri>, String> {
         .collect()
 }
 
+/// When the owner was found, and its address, once for each connection that may go there without a new search.
+type Redials = (Option<Instant>, Vec<(Uri, SocketAddr)>);
+
 /// What a dialer and its clones know of their cluster.
 #[derive(Default, Debug)]
 pub(crate) struct Follower {
     given: Vec<Uri>,
     last_owner: Mutex<Option<Uri>>,
-    /// The address of the only URL at which the owner was found, once for each try that is left.
-    redials: Mutex<Vec<SocketAddr>>,
+    redials: Mutex<Redials>,
     is_cluster: AtomicBool,
     pub(crate) has_raw_calls: AtomicBool,
     connection: Mutex<Arc<Control>>,
@@ -112,11 +117,11 @@ impl Follower {
         }
         let last = std::mem::take(&mut *lock(&self.connection));
         if !has_missed(&last) {
-            lock(&self.redials).clear();
+            self.redials().1.clear();
         }
-        let redial = lock(&self.redials).pop();
-        if let Some(address) = redial {
-            addresses = vec![address];
+        let redial = self.redials().1.pop();
+        if let Some((owner, address)) = redial {
+            (uri, addresses) = (owner, vec![address]);
         } else if self.is_cluster.load(Relaxed) {
             (uri, addresses) = match self.search(&connector, CONNECT_SEARCH).await {
                 Found::Owner(member) | Found::Other(member) => (member.uri, vec![member.address]),
@@ -145,6 +150,14 @@ impl Follower {
         found
     }
 
+    fn redials(&self) -> MutexGuard<'_, Redials> {
+        let mut redials = lock(&self.redials);
+        if redials.0.is_some_and(|found| found.elapsed() > REDIAL_TIME) {
+            redials.1.clear();
+        }
+        redials
+    }
+
     fn note_owner(&self, uri: &Uri, address: SocketAddr) {
         *lock(&self.last_owner) = Some(uri.clone());
         let tries = if self.given == [uri.clone()] {
@@ -152,11 +165,11 @@ impl Follower {
         } else {
             0
         };
-        *lock(&self.redials) = vec![address; tries];
+        *lock(&self.redials) = (Some(Instant::now()), vec![(uri.clone(), address); tries]);
     }
 
     async fn watch(&self, connector: &Connector, uri: &Uri, address: SocketAddr, control: &Control) {
-        let may_redial = || !lock(&self.redials).is_empty();
+        let may_redial = || !self.redials().1.is_empty();
         while control.check().is_ok() {
             let is_silent = tokio::select! {
                 () = control.doubted.notified() => false,
@@ -166,14 +179,27 @@ impl Follower {
                 },
                 () = silence(control) => true,
             };
+            if may_redial() {
+                // The callers read their refusals meanwhile. A call that is cut off would count as "may have run".
+                sleep(POLL / 2).await;
+            }
             if may_redial() && has_missed(control) {
-                // The refusals of the other calls arrive meanwhile. A call that is cut off would count as "may have run".
-                sleep(POLL / 5).await;
                 control.cut("this connection does not lead to the owner");
             } else if is_silent || self.is_cluster.load(Relaxed) || self.has_raw_calls.load(Relaxed) {
                 // This member is asked first, because a search could find it under another address.
-                let member = Member::new(connector, uri, address);
-                match timeout(CONNECT_SEARCH, member.ask(connector)).await {
+                let ask = || async {
+                    timeout(
+                        CONNECT_SEARCH,
+                        Member::new(connector, uri, address).ask(connector),
+                    )
+                    .await
+                };
+                let mut answer = ask().await;
+                // A balancer may have led the question to the frozen member too.
+                if answer.is_err() && !self.is_cluster.load(Relaxed) {
+                    answer = ask().await;
+                }
+                match answer {
                     Ok(Ok(Answer::Owner)) => self.note_owner(uri, address),
                     Ok(Err(status)) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => {
                         return;
@@ -183,7 +209,9 @@ impl Follower {
                         .has_moved(connector, address, is_silent.then_some(control))
                         .await =>
                     {
+                        control.is_standby.store(true, Relaxed);
                         control.cut("another coordinator is the owner now");
+                        return self.found.notify_waiters();
                     }
                     _ => {}
                 }
@@ -196,17 +224,20 @@ impl Follower {
     /// Waits for an owner, and returns whether it is another member than the one behind the connection to `address`.
     async fn has_moved(&self, connector: &Connector, address: SocketAddr, silent: Option<&Control>) -> bool {
         self.is_cluster.store(true, Relaxed);
-        let mut was_ownerless = false;
+        let began = Instant::now();
         loop {
             match self.search(connector, WATCH_SEARCH).await {
-                Found::Owner(owner) if owner.address != address => return true,
+                Found::Owner(owner) if owner.address != address => {
+                    self.redials().1.push((owner.uri, owner.address));
+                    return true;
+                }
                 Found::Owner(_) => break,
-                Found::Other(_) | Found::Nobody(_) => was_ownerless = true,
+                Found::Other(_) | Found::Nobody(_) => sleep(POLL).await,
             }
-            sleep(POLL).await;
         }
-        // A balancer has the new owner at the same address. The old owner would speak if it had only woken up.
-        let Some(control) = silent.filter(|_| was_ownerless) else {
+        // A balancer has the new owner at the same address. But an owner that is found at once may only ping rarely, and one
+        // that has woken up speaks soon.
+        let Some(control) = silent.filter(|_| began.elapsed() > CONNECT_SEARCH) else {
             return false;
         };
         sleep(POLL).await;

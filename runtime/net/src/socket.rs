@@ -36,7 +36,7 @@ pub(crate) struct Control {
     pub(crate) closed: Notify,
     pub(crate) doubted: Notify,
     pub(crate) was_heard: AtomicBool,
-    /// It has answered NOT_OWNER since the owner was last found.
+    /// It has answered NOT_OWNER since the owner was last found, or the owner is known to be elsewhere.
     pub(crate) is_standby: AtomicBool,
 }
 

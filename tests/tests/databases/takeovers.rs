@@ -20,7 +20,10 @@ async fn commit(client: &Client, database: &Database) -> Result<()> {
     eventually(async || describe(client, &database.name).await).await?;
     let mut transaction = Manual::begin(client, WAIT_LIMIT)?;
     transaction.prepare(database, "SELECT 1").await?;
-    transaction.execute().await?.is("COMMITTED")
+    // The vote may have to wait for the end of another agent's locks.
+    let mut request = transaction.transaction()?;
+    request.timeout = Some(WAIT_LIMIT);
+    client.execute(&request, 2 * WAIT_LIMIT).await?.is("COMMITTED")
 }
 
 /// A line that holds whatever follows the first statement with both texts, and keeps that connection open.
@@ -64,7 +67,7 @@ async fn successors_work(coordinator: &Server, database: &Database) -> Result<()
     for texts in [
         ["CREATE TABLE", "mark"],
         ["mark SET", "low_counter"],
-        ["DELETE", "proof"],
+        ["DELETE", "AND xa_id"],
     ] {
         let (line, is_held) = falling_silent(database, texts).await?;
         let _agent = agent(database.url_at(line.address()) + clear_text(database))?;

@@ -93,7 +93,7 @@ class Dialer:
         """A channel. Raises `SecurityError` or `ConnectionError`.
 
         It closes when the server is no longer trusted, when the server is silent and another has taken over, and when the
-        credentials name someone else. Let a failed call's error leave the `with` block: the next channel goes to the owner.
+        certificate has other rights. Let a failed call's error leave the `with` block: the next channel goes to the owner.
         """
         return self._connect(keep_alive_ms, must_search=self._dialed_at is not None)
 
@@ -206,11 +206,12 @@ class Dialer:
                     files.identify(server)
                     if line.files.authorities - files.authorities and not is_issued_by(server, files.authorities):
                         raise SecurityError("UNKNOWN_AUTHORITY", "an authority was removed from ca.crt")
-                if why := _why_outdated(line.files, files):
-                    if retire:
-                        retire()
-                    else:
-                        self._drop(line, ended, why)
+                why = _why_outdated(line.files, files)
+                # A new token is worth no broken call. The server closes the connection when the old one has ended.
+                if retire and (why or line.files.token != files.token):
+                    retire()
+                elif why:
+                    self._drop(line, ended, why)
         except SecurityError as error:
             self._drop(line, ended, error)
 
@@ -238,8 +239,10 @@ class Dialer:
                     asking = self._search(keep_alive_ms, is_cluster=True)
                     if not (found := asking.run("")):
                         continue
-                    # A server that was only slow answers on both connections.
-                    if found is asking.owner and not answered.wait(search.POLL_S / 2):
+                    self._is_cluster |= asking.standby is not None
+                    # A server that was only slow answers on both connections. A single one has no successor to hurry to.
+                    grace_s = search.POLL_S / 2 if self._is_cluster else KEEP_ALIVE_TIMEOUT_MS / 1000
+                    if found is asking.owner and not answered.wait(grace_s):
                         self._successors.append(found)
                         self._drop(line, ended, "it is silent, and the owner answers on another connection")
                         process.wait_while(lambda: self._successors, SILENCE_S)
@@ -250,8 +253,8 @@ class Dialer:
 
 def _why_outdated(first: Snapshot, now: Snapshot) -> object:
     """Why a connection that was made with `first` must make way for a new one. A mere renewal is no reason."""
-    if first.token != now.token or (first.chain != now.chain and _identities(first) != _identities(now)):
-        return "connecting again with the changed certificate or token"
+    if first.chain != now.chain and _identities(first) != _identities(now):
+        return "connecting again with the changed certificate"
     if first.chain and first.chain != now.chain:
         shown = x509.load_pem_x509_certificate(first.chain)
         if shown.not_valid_after_utc.timestamp() - time.time() < EXPIRY_WARNING_S:

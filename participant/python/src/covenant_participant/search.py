@@ -112,7 +112,7 @@ class Search:
         self._ended, self._lock = threading.Event(), threading.Lock()
         self._lines: set[Line] = set()
         self.owner: Line | None = None
-        self._standby: Line | None = None
+        self.standby: Line | None = None
 
     def run(self, hint: str) -> Line | None:
         """Returns the connection to the owner, or else one to a standby. It closes all others."""
@@ -120,7 +120,7 @@ class Search:
             for target in (*self._given, hint):
                 self._add(target)
             self._ended.wait(SEARCH_S)
-            return next((one for one in (self.owner, self._standby) if one and self._take(one)), None)
+            return next((one for one in (self.owner, self.standby) if one and self._take(one)), None)
         finally:
             self._ended.set()
             for line in filter(self._take, self._lines.copy()):
@@ -166,7 +166,7 @@ class Search:
             with closing(Call()):
                 self._lines.add(line := self._connect(member, self._servers[member]))
             until = time.monotonic() + stay_s
-            while not self._ended.is_set() and (time.monotonic() < until or line is self._standby):
+            while not self._ended.is_set() and (time.monotonic() < until or line is self.standby):
                 if self._is_owner(line):
                     self.owner, line = line, None
                     self._ended.set()
@@ -200,7 +200,7 @@ class Search:
         try:
             if is_serving(line, SEARCH_S):
                 return True
-            self._standby = line
+            self.standby = line
             # This call does not exist, and every role may make it. A standby refuses it like any other.
             _call(line, "/owner/Find", b"", SEARCH_S)
         except grpc.RpcError as error:
@@ -210,7 +210,7 @@ class Search:
                 self._add(hint)
             elif error.code() in (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED):
                 # A server that knows nothing of clusters.
-                return not self.is_cluster or (line.target in self._given and not self._standby)
+                return not self.is_cluster or (line.target in self._given and not self.standby)
             elif self.is_cluster or error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                 raise
         return not self.is_cluster

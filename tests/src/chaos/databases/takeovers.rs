@@ -158,7 +158,7 @@ impl Run<'_> {
     /// Waits until a transfer that begins after this call has committed.
     async fn next_commit(&self) -> Result<()> {
         let now = Instant::now();
-        wait_until("a commit", WAIT_LIMIT, async || {
+        wait_until("a commit", READY_TIMEOUT, async || {
             ensure!(self.committed.get() > now);
             Ok(())
         })

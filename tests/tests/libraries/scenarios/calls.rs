@@ -1,5 +1,6 @@
 //! Calls from the first replica to the second one.
 
+use covenant_tests::chaos::plan::Cut;
 use covenant_tests::databases::{ORDERS, STOCK};
 use covenant_tests::prelude::*;
 
@@ -102,8 +103,11 @@ pub(super) async fn a_failed_root_frees_the_branches_of_a_lost_response(stage: &
         .await?;
     let held = running.reaches(after_call.hold()).await?;
     stage.shop.has_prepared(1).await?;
+    // As during a takeover, the coordinator is away for longer than the transaction waits for it.
+    stage.first.line.cut(Cut::Refuse);
     held.release().await?;
     running.is("failed").await?;
+    stage.first.line.heal(Cut::Refuse);
     stage.shop.settles().await
 }
 

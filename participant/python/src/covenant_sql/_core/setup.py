@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import threading
+import time
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from numbers import Real
 
+import grpc
 from covenant.v1 import database_pb2 as database
 from covenant.v1.lock_pb2 import GetDeadlockRequest, GetDeadlockResponse
 from google.protobuf.message import Message
 
-from covenant_client import CallError, Credentials
+from covenant_client import CallError, Credentials, Refused, WrongServer
 from covenant_client.calls import Calls
 from covenant_client.link import check_timeout
 from covenant_client.values import check_id
@@ -29,7 +32,9 @@ from .timing import Timing
 from .work import Work
 
 RELEASE_TIMEOUT_S = 1.0
-"""How long ReleaseBranches and AbandonTransaction are tried. The sweep rolls back what they do not reach."""
+"""How long ReleaseBranches is tried, and how long anybody waits for it or for AbandonTransaction."""
+ABANDON_TIMEOUT_S = 10.0
+"""How long AbandonTransaction is tried. It outlasts a takeover from a frozen owner."""
 MAX_RELEASES = 256
 """The most such calls that are under way. Further ones are left to the sweep."""
 DEADLOCK_TIMEOUT_S = 1.0
@@ -91,6 +96,7 @@ class Setup:
         self.directory, self.failures = Directory(self.calls.link), Failures(self.calls.link)
         self.timing = Timing()
         self._releases: set[Future[None]] = set()
+        self._closed = threading.Event()
         at_fork(self, lambda setup: setup._releases.clear())
         for prepare in AFTER_SETUP:
             prepare()
@@ -127,24 +133,36 @@ class Setup:
         jobs = []
         for branches in work.lists_to_release(whole):
             request = database.ReleaseBranchesRequest(transaction_id=whole.id, branches=branches)
-            jobs += self._send(whole.id, "ReleaseBranches", request, database.ReleaseBranchesResponse)
+            jobs += self._send(whole.id, "ReleaseBranches", request, database.ReleaseBranchesResponse, RELEASE_TIMEOUT_S)
         return jobs
 
     def abandon(self, id: str) -> list[Future[None]]:
         """Says, in the background, that a transaction will never commit. That ends the branches of lost receipts."""
         request = database.AbandonTransactionRequest(transaction_id=id)
-        return self._send(id, "AbandonTransaction", request, database.AbandonTransactionResponse)
+        return self._send(id, "AbandonTransaction", request, database.AbandonTransactionResponse, ABANDON_TIMEOUT_S)
 
     async def wait_for(self, io: Waiter, releases: Iterable[Future[None]]) -> None:
-        """Waits until the coordinator has got those requests, or they were given up."""
-        await io.wait(releases, 2 * RELEASE_TIMEOUT_S)
+        """Waits until the coordinator has got those requests, or their time is up."""
+        await io.wait(releases, RELEASE_TIMEOUT_S)
 
-    def _send(self, id: str, method: str, request: Message, answer: type[Message]) -> list[Future[None]]:
+    def _send(self, id: str, method: str, request: Message, answer: type[Message], limit_s: float) -> list[Future[None]]:
+        closed = self._closed
+
         def send() -> None:
-            try:
-                block(self.calls.link.order(BLOCKING, f"DatabaseService/{method}", request, answer, RELEASE_TIMEOUT_S))
-            except CallError as error:
-                log.warning("branches of %s may stay prepared until its deadline: %s", id, error)
+            last_try = time.monotonic() + limit_s - RELEASE_TIMEOUT_S
+            # Short tries let `close` and the program's exit end the work.
+            while True:
+                try:
+                    block(self.calls.link.order(BLOCKING, f"DatabaseService/{method}", request, answer, RELEASE_TIMEOUT_S))
+                    return
+                except CallError as error:
+                    is_final = isinstance(error, WrongServer) or (
+                        isinstance(error, Refused) and error.code != grpc.StatusCode.UNAVAILABLE
+                    )
+                    is_over = time.monotonic() >= last_try or not threading.main_thread().is_alive()
+                    if is_final or is_over or closed.wait(RELEASE_TIMEOUT_S / 10):
+                        log.warning("branches of %s may stay prepared until its deadline: %s", id, error)
+                        return
 
         if len(self._releases) >= MAX_RELEASES:
             return []
@@ -155,5 +173,7 @@ class Setup:
 
     async def close(self, io: Waiter) -> None:
         """Waits for the calls in the background, and closes the connection to the coordinator."""
-        await self.wait_for(io, self._releases.copy())
+        closed, self._closed = self._closed, threading.Event()
+        closed.set()
+        await io.wait(self._releases.copy(), 2 * RELEASE_TIMEOUT_S)
         self.calls.link.close()

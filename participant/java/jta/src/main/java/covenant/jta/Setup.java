@@ -15,12 +15,19 @@ import java.util.TreeSet;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentSkipListMap;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
 
 /** What the transactions of one {@link Covenant} share. */
 final class Setup {
-  /** How long ReleaseBranches and AbandonTransaction are tried. The sweep does the rest. */
+  /** How long ReleaseBranches is tried, and a transaction waits for it or AbandonTransaction. */
   private static final Duration RELEASE_TIMEOUT = Duration.ofSeconds(1);
+
+  /** How long AbandonTransaction is tried. It outlasts a takeover from a frozen owner. */
+  private static final Duration ABANDON_TIMEOUT = Duration.ofSeconds(10);
+
+  /** The workers that may try for so long. The others must stay free to end local branches. */
+  private final Semaphore patient = new Semaphore(64);
 
   final CovenantClient client;
   final Background background = new Background();
@@ -98,7 +105,11 @@ final class Setup {
 
   /** Says, in the background, that a transaction will never commit. */
   CompletableFuture<Void> abandon(String id) {
-    return send(id, () -> client.abandonTransaction(id, RELEASE_TIMEOUT));
+    if (!patient.tryAcquire()) {
+      return send(id, () -> client.abandonTransaction(id, RELEASE_TIMEOUT));
+    }
+    return send(id, () -> client.abandonTransaction(id, ABANDON_TIMEOUT))
+        .whenComplete((done, error) -> patient.release());
   }
 
   /** Waits until the coordinator has got those requests, or their time is up. */
