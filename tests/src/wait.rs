@@ -9,13 +9,16 @@ use tokio::time::Instant;
 const MIN_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
+/// After this time, a look such as a command is repeated less often.
+const LONG_WAIT: Duration = Duration::from_secs(1);
+
 /// Looks at a condition until it holds; its error says why it does not hold yet.
 pub async fn wait_until<T>(
     what: &str,
     deadline: Duration,
     mut condition: impl AsyncFnMut() -> Result<T>,
 ) -> Result<T> {
-    let until = Instant::now() + deadline;
+    let (until, long_from) = (Instant::now() + deadline, Instant::now() + LONG_WAIT);
     loop {
         // The last look begins after the deadline, so a slow look on a busy machine does not fail a condition that holds.
         let began = Instant::now();
@@ -25,7 +28,7 @@ pub async fn wait_until<T>(
             Ok(Err(_)) => {
                 // Looking takes half of the time at most, and leaves the processors to what is awaited.
                 let pause = began.elapsed().clamp(MIN_PAUSE, MAX_PAUSE);
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(if began < long_from { pause } else { 3 * pause }).await;
                 continue;
             }
             Err(_) => anyhow!("the check itself hangs"),

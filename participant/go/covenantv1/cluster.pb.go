@@ -383,7 +383,7 @@ type HandOverRequest struct {
 	Actor string `protobuf:"bytes,1,opt,name=actor,proto3" json:"actor,omitempty"`
 	// Why; 1 to 1024 bytes.
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
-	// The name or address of a standby; empty: the standby that is most up to date.
+	// The name or address of a standby; empty: the one that lacks the fewest databases, and is most up to date.
 	To string `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
 	// The term that the operator saw, so that a repeat does not hand over again. Required.
 	Term uint64 `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
@@ -596,6 +596,263 @@ func (x *CopyReplicaResponse) GetPosition() []byte {
 	return nil
 }
 
+// Has no arguments.
+type ListLackedDatabasesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLackedDatabasesRequest) Reset() {
+	*x = ListLackedDatabasesRequest{}
+	mi := &file_covenant_v1_cluster_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLackedDatabasesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLackedDatabasesRequest) ProtoMessage() {}
+
+func (x *ListLackedDatabasesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_cluster_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLackedDatabasesRequest.ProtoReflect.Descriptor instead.
+func (*ListLackedDatabasesRequest) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_cluster_proto_rawDescGZIP(), []int{8}
+}
+
+// What the standbys lack.
+type ListLackedDatabasesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Sorted by address and database.
+	Databases     []*LackedDatabase `protobuf:"bytes,1,rep,name=databases,proto3" json:"databases,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLackedDatabasesResponse) Reset() {
+	*x = ListLackedDatabasesResponse{}
+	mi := &file_covenant_v1_cluster_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLackedDatabasesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLackedDatabasesResponse) ProtoMessage() {}
+
+func (x *ListLackedDatabasesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_cluster_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLackedDatabasesResponse.ProtoReflect.Descriptor instead.
+func (*ListLackedDatabasesResponse) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_cluster_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ListLackedDatabasesResponse) GetDatabases() []*LackedDatabase {
+	if x != nil {
+		return x.Databases
+	}
+	return nil
+}
+
+// A database in which a standby could not commit if it took over.
+type LackedDatabase struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The standby's name.
+	Standby string `protobuf:"bytes,1,opt,name=standby,proto3" json:"standby,omitempty"`
+	// The standby's address.
+	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// The database's name.
+	Database string `protobuf:"bytes,3,opt,name=database,proto3" json:"database,omitempty"`
+	// Why the standby lacks it.
+	Problem string `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
+	// Whether the owner's test of this database succeeds. HandOver is then refused.
+	OwnerReaches  bool `protobuf:"varint,5,opt,name=owner_reaches,json=ownerReaches,proto3" json:"owner_reaches,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LackedDatabase) Reset() {
+	*x = LackedDatabase{}
+	mi := &file_covenant_v1_cluster_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LackedDatabase) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LackedDatabase) ProtoMessage() {}
+
+func (x *LackedDatabase) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_cluster_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LackedDatabase.ProtoReflect.Descriptor instead.
+func (*LackedDatabase) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_cluster_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *LackedDatabase) GetStandby() string {
+	if x != nil {
+		return x.Standby
+	}
+	return ""
+}
+
+func (x *LackedDatabase) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *LackedDatabase) GetDatabase() string {
+	if x != nil {
+		return x.Database
+	}
+	return ""
+}
+
+func (x *LackedDatabase) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *LackedDatabase) GetOwnerReaches() bool {
+	if x != nil {
+		return x.OwnerReaches
+	}
+	return false
+}
+
+// An admin command to hand the log over, whatever the standby lacks.
+type ForceHandOverRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Required.
+	HandOver      *HandOverRequest `protobuf:"bytes,1,opt,name=hand_over,json=handOver,proto3" json:"hand_over,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForceHandOverRequest) Reset() {
+	*x = ForceHandOverRequest{}
+	mi := &file_covenant_v1_cluster_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForceHandOverRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForceHandOverRequest) ProtoMessage() {}
+
+func (x *ForceHandOverRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_cluster_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForceHandOverRequest.ProtoReflect.Descriptor instead.
+func (*ForceHandOverRequest) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_cluster_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ForceHandOverRequest) GetHandOver() *HandOverRequest {
+	if x != nil {
+		return x.HandOver
+	}
+	return nil
+}
+
+// The command was accepted.
+type ForceHandOverResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in HandOverResponse.
+	Successor     *ClusterMember `protobuf:"bytes,1,opt,name=successor,proto3" json:"successor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForceHandOverResponse) Reset() {
+	*x = ForceHandOverResponse{}
+	mi := &file_covenant_v1_cluster_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForceHandOverResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForceHandOverResponse) ProtoMessage() {}
+
+func (x *ForceHandOverResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_cluster_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForceHandOverResponse.ProtoReflect.Descriptor instead.
+func (*ForceHandOverResponse) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_cluster_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ForceHandOverResponse) GetSuccessor() *ClusterMember {
+	if x != nil {
+		return x.Successor
+	}
+	return nil
+}
+
 var File_covenant_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_covenant_v1_cluster_proto_rawDesc = "" +
@@ -636,7 +893,20 @@ const file_covenant_v1_cluster_proto_rawDesc = "" +
 	"\x12CopyReplicaRequest\"K\n" +
 	"\x13CopyReplicaResponse\x12\x18\n" +
 	"\achanges\x18\x01 \x01(\fR\achanges\x12\x1a\n" +
-	"\bposition\x18\x02 \x01(\fR\bposition*\x8c\x01\n" +
+	"\bposition\x18\x02 \x01(\fR\bposition\"\x1c\n" +
+	"\x1aListLackedDatabasesRequest\"X\n" +
+	"\x1bListLackedDatabasesResponse\x129\n" +
+	"\tdatabases\x18\x01 \x03(\v2\x1b.covenant.v1.LackedDatabaseR\tdatabases\"\x9f\x01\n" +
+	"\x0eLackedDatabase\x12\x18\n" +
+	"\astandby\x18\x01 \x01(\tR\astandby\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x1a\n" +
+	"\bdatabase\x18\x03 \x01(\tR\bdatabase\x12\x18\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblem\x12#\n" +
+	"\rowner_reaches\x18\x05 \x01(\bR\fownerReaches\"Q\n" +
+	"\x14ForceHandOverRequest\x129\n" +
+	"\thand_over\x18\x01 \x01(\v2\x1c.covenant.v1.HandOverRequestR\bhandOver\"Q\n" +
+	"\x15ForceHandOverResponse\x128\n" +
+	"\tsuccessor\x18\x01 \x01(\v2\x1a.covenant.v1.ClusterMemberR\tsuccessor*\x8c\x01\n" +
 	"\n" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
@@ -648,7 +918,10 @@ const file_covenant_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"GetCluster\x12\x1e.covenant.v1.GetClusterRequest\x1a\x1f.covenant.v1.GetClusterResponse\x12G\n" +
 	"\bHandOver\x12\x1c.covenant.v1.HandOverRequest\x1a\x1d.covenant.v1.HandOverResponse\x12R\n" +
-	"\vCopyReplica\x12\x1f.covenant.v1.CopyReplicaRequest\x1a .covenant.v1.CopyReplicaResponse0\x01BO\n" +
+	"\vCopyReplica\x12\x1f.covenant.v1.CopyReplicaRequest\x1a .covenant.v1.CopyReplicaResponse0\x012\xd2\x01\n" +
+	"\x0eStandbyService\x12h\n" +
+	"\x13ListLackedDatabases\x12'.covenant.v1.ListLackedDatabasesRequest\x1a(.covenant.v1.ListLackedDatabasesResponse\x12V\n" +
+	"\rForceHandOver\x12!.covenant.v1.ForceHandOverRequest\x1a\".covenant.v1.ForceHandOverResponseBO\n" +
 	"\vcovenant.v1B\aClusterZ7covenant.example/covenant.git/participant/go/covenantv1b\x06proto3"
 
 var (
@@ -664,34 +937,46 @@ func file_covenant_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_covenant_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_covenant_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_covenant_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_covenant_v1_cluster_proto_goTypes = []any{
-	(MemberRole)(0),             // 0: covenant.v1.MemberRole
-	(*GetClusterRequest)(nil),   // 1: covenant.v1.GetClusterRequest
-	(*GetClusterResponse)(nil),  // 2: covenant.v1.GetClusterResponse
-	(*ClusterView)(nil),         // 3: covenant.v1.ClusterView
-	(*ClusterMember)(nil),       // 4: covenant.v1.ClusterMember
-	(*HandOverRequest)(nil),     // 5: covenant.v1.HandOverRequest
-	(*HandOverResponse)(nil),    // 6: covenant.v1.HandOverResponse
-	(*CopyReplicaRequest)(nil),  // 7: covenant.v1.CopyReplicaRequest
-	(*CopyReplicaResponse)(nil), // 8: covenant.v1.CopyReplicaResponse
+	(MemberRole)(0),                     // 0: covenant.v1.MemberRole
+	(*GetClusterRequest)(nil),           // 1: covenant.v1.GetClusterRequest
+	(*GetClusterResponse)(nil),          // 2: covenant.v1.GetClusterResponse
+	(*ClusterView)(nil),                 // 3: covenant.v1.ClusterView
+	(*ClusterMember)(nil),               // 4: covenant.v1.ClusterMember
+	(*HandOverRequest)(nil),             // 5: covenant.v1.HandOverRequest
+	(*HandOverResponse)(nil),            // 6: covenant.v1.HandOverResponse
+	(*CopyReplicaRequest)(nil),          // 7: covenant.v1.CopyReplicaRequest
+	(*CopyReplicaResponse)(nil),         // 8: covenant.v1.CopyReplicaResponse
+	(*ListLackedDatabasesRequest)(nil),  // 9: covenant.v1.ListLackedDatabasesRequest
+	(*ListLackedDatabasesResponse)(nil), // 10: covenant.v1.ListLackedDatabasesResponse
+	(*LackedDatabase)(nil),              // 11: covenant.v1.LackedDatabase
+	(*ForceHandOverRequest)(nil),        // 12: covenant.v1.ForceHandOverRequest
+	(*ForceHandOverResponse)(nil),       // 13: covenant.v1.ForceHandOverResponse
 }
 var file_covenant_v1_cluster_proto_depIdxs = []int32{
-	3, // 0: covenant.v1.GetClusterResponse.cluster:type_name -> covenant.v1.ClusterView
-	4, // 1: covenant.v1.ClusterView.members:type_name -> covenant.v1.ClusterMember
-	0, // 2: covenant.v1.ClusterMember.role:type_name -> covenant.v1.MemberRole
-	4, // 3: covenant.v1.HandOverResponse.successor:type_name -> covenant.v1.ClusterMember
-	1, // 4: covenant.v1.ClusterService.GetCluster:input_type -> covenant.v1.GetClusterRequest
-	5, // 5: covenant.v1.ClusterService.HandOver:input_type -> covenant.v1.HandOverRequest
-	7, // 6: covenant.v1.ClusterService.CopyReplica:input_type -> covenant.v1.CopyReplicaRequest
-	2, // 7: covenant.v1.ClusterService.GetCluster:output_type -> covenant.v1.GetClusterResponse
-	6, // 8: covenant.v1.ClusterService.HandOver:output_type -> covenant.v1.HandOverResponse
-	8, // 9: covenant.v1.ClusterService.CopyReplica:output_type -> covenant.v1.CopyReplicaResponse
-	7, // [7:10] is the sub-list for method output_type
-	4, // [4:7] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	3,  // 0: covenant.v1.GetClusterResponse.cluster:type_name -> covenant.v1.ClusterView
+	4,  // 1: covenant.v1.ClusterView.members:type_name -> covenant.v1.ClusterMember
+	0,  // 2: covenant.v1.ClusterMember.role:type_name -> covenant.v1.MemberRole
+	4,  // 3: covenant.v1.HandOverResponse.successor:type_name -> covenant.v1.ClusterMember
+	11, // 4: covenant.v1.ListLackedDatabasesResponse.databases:type_name -> covenant.v1.LackedDatabase
+	5,  // 5: covenant.v1.ForceHandOverRequest.hand_over:type_name -> covenant.v1.HandOverRequest
+	4,  // 6: covenant.v1.ForceHandOverResponse.successor:type_name -> covenant.v1.ClusterMember
+	1,  // 7: covenant.v1.ClusterService.GetCluster:input_type -> covenant.v1.GetClusterRequest
+	5,  // 8: covenant.v1.ClusterService.HandOver:input_type -> covenant.v1.HandOverRequest
+	7,  // 9: covenant.v1.ClusterService.CopyReplica:input_type -> covenant.v1.CopyReplicaRequest
+	9,  // 10: covenant.v1.StandbyService.ListLackedDatabases:input_type -> covenant.v1.ListLackedDatabasesRequest
+	12, // 11: covenant.v1.StandbyService.ForceHandOver:input_type -> covenant.v1.ForceHandOverRequest
+	2,  // 12: covenant.v1.ClusterService.GetCluster:output_type -> covenant.v1.GetClusterResponse
+	6,  // 13: covenant.v1.ClusterService.HandOver:output_type -> covenant.v1.HandOverResponse
+	8,  // 14: covenant.v1.ClusterService.CopyReplica:output_type -> covenant.v1.CopyReplicaResponse
+	10, // 15: covenant.v1.StandbyService.ListLackedDatabases:output_type -> covenant.v1.ListLackedDatabasesResponse
+	13, // 16: covenant.v1.StandbyService.ForceHandOver:output_type -> covenant.v1.ForceHandOverResponse
+	12, // [12:17] is the sub-list for method output_type
+	7,  // [7:12] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_covenant_v1_cluster_proto_init() }
@@ -705,9 +990,9 @@ func file_covenant_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_covenant_v1_cluster_proto_rawDesc), len(file_covenant_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   8,
+			NumMessages:   13,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_covenant_v1_cluster_proto_goTypes,
 		DependencyIndexes: file_covenant_v1_cluster_proto_depIdxs,

@@ -34,6 +34,7 @@ type ClusterServiceClient interface {
 	// Says who owns the log and who follows it, as this member last saw it. Every member answers.
 	GetCluster(ctx context.Context, in *GetClusterRequest, opts ...grpc.CallOption) (*GetClusterResponse, error)
 	// Asks the owner to hand the log over to a standby. It returns before the handover; GetCluster shows the result.
+	// It refuses with STANDBY_LACKS_DATABASE if that standby lacks a database which the owner reaches.
 	HandOver(ctx context.Context, in *HandOverRequest, opts ...grpc.CallOption) (*HandOverResponse, error)
 	// Streams this member's replica to a member that is new or too far behind. Every member answers.
 	CopyReplica(ctx context.Context, in *CopyReplicaRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[CopyReplicaResponse], error)
@@ -96,6 +97,7 @@ type ClusterServiceServer interface {
 	// Says who owns the log and who follows it, as this member last saw it. Every member answers.
 	GetCluster(context.Context, *GetClusterRequest) (*GetClusterResponse, error)
 	// Asks the owner to hand the log over to a standby. It returns before the handover; GetCluster shows the result.
+	// It refuses with STANDBY_LACKS_DATABASE if that standby lacks a database which the owner reaches.
 	HandOver(context.Context, *HandOverRequest) (*HandOverResponse, error)
 	// Streams this member's replica to a member that is new or too far behind. Every member answers.
 	CopyReplica(*CopyReplicaRequest, grpc.ServerStreamingServer[CopyReplicaResponse]) error
@@ -209,5 +211,155 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 			ServerStreams: true,
 		},
 	},
+	Metadata: "covenant/v1/cluster.proto",
+}
+
+const (
+	StandbyService_ListLackedDatabases_FullMethodName = "/covenant.v1.StandbyService/ListLackedDatabases"
+	StandbyService_ForceHandOver_FullMethodName       = "/covenant.v1.StandbyService/ForceHandOver"
+)
+
+// StandbyServiceClient is the client API for StandbyService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Deals with standbys that could not run the agents of their databases (H10). A coordinator without etcd refuses with
+// NO_CLUSTER.
+type StandbyServiceClient interface {
+	// Lists the databases that the standbys lack, as this member last saw it. Every member answers.
+	ListLackedDatabases(ctx context.Context, in *ListLackedDatabasesRequest, opts ...grpc.CallOption) (*ListLackedDatabasesResponse, error)
+	// As HandOver, but also to a standby that lacks a database.
+	ForceHandOver(ctx context.Context, in *ForceHandOverRequest, opts ...grpc.CallOption) (*ForceHandOverResponse, error)
+}
+
+type standbyServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewStandbyServiceClient(cc grpc.ClientConnInterface) StandbyServiceClient {
+	return &standbyServiceClient{cc}
+}
+
+func (c *standbyServiceClient) ListLackedDatabases(ctx context.Context, in *ListLackedDatabasesRequest, opts ...grpc.CallOption) (*ListLackedDatabasesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListLackedDatabasesResponse)
+	err := c.cc.Invoke(ctx, StandbyService_ListLackedDatabases_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *standbyServiceClient) ForceHandOver(ctx context.Context, in *ForceHandOverRequest, opts ...grpc.CallOption) (*ForceHandOverResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ForceHandOverResponse)
+	err := c.cc.Invoke(ctx, StandbyService_ForceHandOver_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// StandbyServiceServer is the server API for StandbyService service.
+// All implementations must embed UnimplementedStandbyServiceServer
+// for forward compatibility.
+//
+// Deals with standbys that could not run the agents of their databases (H10). A coordinator without etcd refuses with
+// NO_CLUSTER.
+type StandbyServiceServer interface {
+	// Lists the databases that the standbys lack, as this member last saw it. Every member answers.
+	ListLackedDatabases(context.Context, *ListLackedDatabasesRequest) (*ListLackedDatabasesResponse, error)
+	// As HandOver, but also to a standby that lacks a database.
+	ForceHandOver(context.Context, *ForceHandOverRequest) (*ForceHandOverResponse, error)
+	mustEmbedUnimplementedStandbyServiceServer()
+}
+
+// UnimplementedStandbyServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedStandbyServiceServer struct{}
+
+func (UnimplementedStandbyServiceServer) ListLackedDatabases(context.Context, *ListLackedDatabasesRequest) (*ListLackedDatabasesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListLackedDatabases not implemented")
+}
+func (UnimplementedStandbyServiceServer) ForceHandOver(context.Context, *ForceHandOverRequest) (*ForceHandOverResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ForceHandOver not implemented")
+}
+func (UnimplementedStandbyServiceServer) mustEmbedUnimplementedStandbyServiceServer() {}
+func (UnimplementedStandbyServiceServer) testEmbeddedByValue()                        {}
+
+// UnsafeStandbyServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to StandbyServiceServer will
+// result in compilation errors.
+type UnsafeStandbyServiceServer interface {
+	mustEmbedUnimplementedStandbyServiceServer()
+}
+
+func RegisterStandbyServiceServer(s grpc.ServiceRegistrar, srv StandbyServiceServer) {
+	// If the following call panics, it indicates UnimplementedStandbyServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&StandbyService_ServiceDesc, srv)
+}
+
+func _StandbyService_ListLackedDatabases_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListLackedDatabasesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(StandbyServiceServer).ListLackedDatabases(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: StandbyService_ListLackedDatabases_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(StandbyServiceServer).ListLackedDatabases(ctx, req.(*ListLackedDatabasesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _StandbyService_ForceHandOver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ForceHandOverRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(StandbyServiceServer).ForceHandOver(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: StandbyService_ForceHandOver_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(StandbyServiceServer).ForceHandOver(ctx, req.(*ForceHandOverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// StandbyService_ServiceDesc is the grpc.ServiceDesc for StandbyService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var StandbyService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "covenant.v1.StandbyService",
+	HandlerType: (*StandbyServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "ListLackedDatabases",
+			Handler:    _StandbyService_ListLackedDatabases_Handler,
+		},
+		{
+			MethodName: "ForceHandOver",
+			Handler:    _StandbyService_ForceHandOver_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
 	Metadata: "covenant/v1/cluster.proto",
 }
