@@ -153,18 +153,17 @@ async fn first_panic(tasks: &mut JoinSet<()>) -> Error {
 }
 
 async fn supervise(mut agent: Supervisor) {
-    let (mut failures, mut logged) = (0, String::new());
+    let (mut failures, mut logged, mut blocker) = (0, String::new(), None::<String>);
     loop {
         let Err(error) = guarded(agent.session()).await;
         if let Some(joined_at) = agent.joined_at.take() {
             logged.clear();
+            blocker = blocker.filter(|_| joined_at.elapsed() < 2 * STABLE_SESSION);
             failures *= u32::from(joined_at.elapsed() < STABLE_SESSION);
         }
         let mut text = error.to_string();
         let (database, coordinator) = (&agent.database, &agent.coordinator);
-        if let Error::Statement(_) = error
-            && let Ok(Some(who)) = guarded(blockers::describe(database, coordinator)).await
-        {
+        if let (Error::Statement(_), Some(who)) = (&error, blocker.take()) {
             text = format!("{who}: {text}");
         }
         let next = match error {
@@ -188,6 +187,13 @@ async fn supervise(mut agent: Supervisor) {
                 drop(guarded(finish_decided(database, coordinator)).await)
             }
             _ => {}
+        }
+        // This comes last, because the login may have no second connection, and decided branches keep their locks.
+        if let Error::Statement(_) = error {
+            blocker = guarded(blockers::describe(database, coordinator))
+                .await
+                .ok()
+                .flatten();
         }
         logged = text;
         let usual = BACKOFF.random_pause(failures, getrandom::u64().unwrap_or(0));

@@ -79,13 +79,9 @@ async fn successors_work(coordinator: &Server, database: &Database) -> Result<()
     }
     let last = agent(database.url())?;
     commit(&client, database).await?;
-    let proofs = format!("SELECT count(*) FROM {}", table(database, "proof"));
-    eventually(async || {
-        (database.number(&proofs).await? == 0)
-            .then_some(())
-            .context("proofs are left")
-    })
-    .await?;
+    // The successor deletes inherited proofs only after their deadline, so the test asks for their locks itself.
+    let lock = format!("SELECT * FROM {} FOR UPDATE NOWAIT", table(database, "proof"));
+    eventually(async || database.run(&lock).await).await?;
     drop(last);
 
     let mut other = database.session().await?;
