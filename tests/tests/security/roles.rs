@@ -62,7 +62,7 @@ fn expected(path: &str) -> &'static [Role] {
             &[Viewer, Operator]
         }
         "Subscribe" | "ListDeadLetters" => &[Consumer, Viewer, Operator],
-        "GetStatus" | "GetFigures" | "GetCluster ListLackedDatabases" => &[Monitor, Viewer, Operator],
+        "GetStatus" | "GetFigures" | "GetCluster" | "ListLackedDatabases" => &[Monitor, Viewer, Operator],
         "GetFeed" => &[Caller, Consumer, Viewer, Monitor, Operator],
         "ServerReflectionInfo" => Role::ALL,
         _ => &[Operator],
