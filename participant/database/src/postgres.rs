@@ -48,9 +48,10 @@ const RIGHTS_ON_WAITS: &str = "
 pub(crate) const PLAN_WRITES: &str = "EXPLAIN DELETE FROM covenant_agent.proof WHERE deadline = 0; \
      EXPLAIN INSERT INTO covenant_agent.mark DEFAULT VALUES ON CONFLICT (tag, log) DO UPDATE SET bits = 0";
 
+/// Like the libraries, it uses a query, because `pg_stat_statements` keeps an entry for each value of a SET.
 pub(crate) fn begin(max_silence: Duration) -> String {
     let limit = max_silence.as_millis();
-    format!("BEGIN; SET LOCAL idle_in_transaction_session_timeout = {limit}")
+    format!("BEGIN; SELECT set_config('idle_in_transaction_session_timeout', '{limit}', true)")
 }
 
 pub(crate) struct Server {
