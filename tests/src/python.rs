@@ -9,14 +9,17 @@ use anyhow::Result;
 use crate::binary::repository;
 use crate::program;
 
-/// The timeout for creating the environment, including downloads, and for each run of Python.
+/// The timeout for each run of Python.
 pub const PYTHON_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The timeout for creating the environment. pip downloads and compiles while other tests keep the processors busy.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(1200);
 
 /// The interpreter of the environment under `target/` that all tests share. The first call creates it.
 pub async fn python() -> Result<PathBuf> {
     let make = program("python3 participant/python/environment.py").dir(repository());
     let make = make.arg(repository().join("target/python"));
-    let made = make.timeout(PYTHON_TIMEOUT).exits(0).await?;
+    let made = make.timeout(INSTALL_TIMEOUT).exits(0).await?;
     Ok(made.stdout.trim_end().into())
 }
 
