@@ -28,20 +28,18 @@ pub(crate) fn last_acknowledged(machine: &Coordinator, name: &Name, identity: Li
 
 /// The next attempts of `log`, at most `most`, that may have committed in this database. They are at or above `mark`, and
 /// follow `after`. `archived` must give the archive's attempts within those bounds, in order.
+///
+/// The highest acknowledged attempt is no bound. A retirement forgets it, and an older commit may be acknowledged next.
 #[must_use]
 pub fn attempts_to_compare(
     machine: &Coordinator,
-    (name, identity): (&Name, Lineage),
+    _database: (&Name, Lineage),
     (log, mark, after): (Lineage, Floor, Option<Xid>),
     archived: impl Iterator<Item = Xid>,
     most: usize,
 ) -> Vec<Xid> {
-    // No later outcome in the archive names the database, however many there are.
-    let newest = last_acknowledged(machine, name, identity).filter(|xid| xid.lineage == log);
-    let end = newest.map(Floor::above);
     // An agent takes part only under presumed abort, whose attempts sort by age.
     let archived = archived.filter(|xid| xid.presumption() == Presumption::Abort);
-    let archived = archived.take_while(|xid| end.is_none_or(|end| xid.is_below(end)));
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let open = machine.durable_state().open.range(from).map(|(xid, _)| xid);
     let open = open.filter(|xid| xid.lineage == log && !xid.is_below(mark));
@@ -76,6 +74,7 @@ pub fn known_since(
 }
 
 /// A commit that the database lacks.
+#[derive(Clone, Debug)]
 pub struct Missing {
     /// How it would be listed.
     pub loss: Loss,
