@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::time::{Duration, Instant};
 
 pub(crate) use covenant_proto::v1::DatabaseBranchState as State;
 use covenant_proto::v1::{AttendResponse, BranchCommand, BranchCommandResult, BranchResolution};
@@ -27,9 +26,6 @@ const MAX_COMMANDS: usize = 64;
 
 /// The most known databases that an error names.
 const MAX_NAMED: usize = 20;
-
-/// How long a running agent may take to join after its name is retired.
-const REJOIN_TIME: Duration = Duration::from_secs(10);
 
 /// An agent's report, with its branches sorted by XA id.
 pub(crate) struct Report {
@@ -99,7 +95,6 @@ struct Entry {
 pub(crate) struct Agents {
     entries: BTreeMap<Name, Entry>,
     last_stream: u64,
-    retired_at: BTreeMap<Name, Instant>,
     /// The known participants that an application has asked about as a database, even if no agent has reported.
     pub(crate) used: BTreeSet<Name>,
     /// Transactions that were aborted because an agent found one of their branches past its deadline.
@@ -228,13 +223,6 @@ impl Agents {
         self.used.remove(name);
         let stream = self.entries.remove(name).and_then(|entry| entry.stream);
         end(stream, "an operator retired this database");
-        self.retired_at.retain(|_, at| at.elapsed() < REJOIN_TIME);
-        self.retired_at.insert(name.clone(), Instant::now());
-    }
-
-    /// Whether the name was retired so recently that its agent may be about to join.
-    pub(crate) fn is_just_retired(&self, name: &Name) -> bool {
-        (self.retired_at.get(name)).is_some_and(|at| at.elapsed() < REJOIN_TIME)
     }
 
     /// Passes released branches on. If the agent is away or does not read, its sweep rolls them back later.

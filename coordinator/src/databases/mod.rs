@@ -12,9 +12,9 @@ pub(crate) mod wait_graph;
 
 use std::collections::BTreeMap;
 
-use covenant_agent::{Abandoned, LostTail};
-use covenant_losses::{Claims, OtherLogs};
-use covenant_rules::{Lineage, Name};
+use covenant_agent::Abandoned;
+use covenant_losses::LossMachine;
+use covenant_rules::Name;
 
 use agents::Agents;
 pub(crate) use agents::{
@@ -30,11 +30,7 @@ use wait_graph::Waits;
 pub(crate) struct Databases {
     pub(crate) agents: Agents,
     pub(crate) abandoned: Abandoned,
-    pub(crate) lost_tail: LostTail,
-    pub(crate) claims: Claims,
-    pub(crate) other_logs: OtherLogs,
-    /// The identities that lacked no commit when they came to take a name from another, as a schema does that was renamed.
-    pub(crate) whole_copies: BTreeMap<Name, Lineage>,
+    pub(crate) losses: LossMachine,
     pub(crate) holds: holds::Holds,
     pub(crate) lookups: Lookups,
     pub(crate) resources: BTreeMap<Name, Resource>,

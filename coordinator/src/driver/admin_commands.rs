@@ -21,6 +21,7 @@ impl Driver {
         {
             self.databases.agents.retire(name);
             self.databases.resources.remove(name);
+            self.step_losses(|losses, driver| losses.retire(driver.facts(), name));
         }
         self.storage.audit_entry = Some(audit_entry(&self.machine, &command, &by));
         self.step(Event::Operate {

@@ -83,16 +83,22 @@ impl Driver {
             }
         }
         self.perform(effects);
-        self.databases.claims = covenant_losses::Claims::recover(&self.machine);
         let decided = |xid| Some(self.transactions.archive.by_xid(xid).ok()?.outcome?.decided);
         self.transactions
             .unconfirmed
             .drop_delivered(&self.machine, decided);
     }
 
+    /// The position of a record that the machine does not write. It too must not hide a lost tail (A13).
+    pub(super) fn reserve_lsn(&mut self) -> Lsn {
+        let lsn = self.machine.reserve_lsn();
+        self.databases.losses.lost_tail.note_append(lsn);
+        lsn
+    }
+
     fn append(&mut self, lsn: Lsn, record: &Record, force: bool) {
         self.lifecycle.crash.before_append(&self.machine, lsn, record);
-        self.databases.lost_tail.note_append(lsn);
+        self.databases.losses.lost_tail.note_append(lsn);
         match record {
             Record::Abort(outcome) => self
                 .transactions
@@ -149,6 +155,7 @@ impl Driver {
 
     fn serving(&mut self) {
         self.recall_resources();
+        self.step_losses(|losses, driver| losses.start(driver.facts()));
         self.update_phase();
         tracing::info!(
             lineage = %self.machine.lineage(),
@@ -172,7 +179,7 @@ impl Driver {
     }
 
     fn alarm(&mut self, alarm: &Alarm) {
-        let is_whole = |name| self.databases.whole_copies.contains_key(name);
+        let is_whole = |name| self.databases.losses.whole_copy(name).is_some();
         let is_about_name = alarm.code == AlarmCode::LineageChanged && alarm.xid.is_none();
         if is_about_name && alarm.participant.as_ref().is_some_and(is_whole) {
             return;

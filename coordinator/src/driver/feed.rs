@@ -31,7 +31,7 @@ impl Driver {
     ///
     /// An entry needs a record to be written with. A consumer's record without a change is ignored by every replay.
     pub(crate) fn audit(&mut self, entry: Vec<u8>) -> impl Future<Output = ()> + Send + use<> {
-        let lsn = self.machine.reserve_lsn();
+        let lsn = self.reserve_lsn();
         self.feed
             .change(lsn, ConsumerRecord::default(), &mut self.storage.records);
         self.storage.records.keep(entry);
@@ -44,8 +44,8 @@ impl Driver {
             consumer: consumer.to_owned(),
             change: Some(change),
         };
-        self.feed
-            .change(self.machine.reserve_lsn(), record, &mut self.storage.records);
+        let lsn = self.reserve_lsn();
+self.feed.change(lsn, record, &mut self.storage.records);
         if let Some(entry) = audit {
             self.storage.records.keep(entry);
         }

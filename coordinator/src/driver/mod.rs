@@ -43,7 +43,6 @@ use crate::transactions::Transactions;
 use crate::transactions::sessions::Sessions;
 use crate::{Config, Error};
 pub(crate) use databases::holds::{hold_broken, not_whole};
-pub(crate) use databases::lost_commits::SWEEP_GRACE_MS;
 pub(crate) use databases::scans::{Scanned, name_in_use};
 use handle::Call;
 pub(crate) use handle::{ExecuteCall, Handle, Inputs, MAX_WATCH_LAG, Pending, Phase, channel};
@@ -198,7 +197,7 @@ impl Driver {
         self.sagas.expiring = true;
         self.update_participants(wall);
         self.settle_delivered_aborts(wall);
-        self.databases.claims.drop_finished(&self.machine);
+        self.databases.losses.tick(&self.machine);
         self.drop_explained_failures();
         if self.machine.is_serving() {
             self.update_phase();

@@ -28,6 +28,7 @@ use covenant_proto::v1::agent_service_server::AgentServiceServer;
 use covenant_proto::v1::cluster_service_server::ClusterServiceServer;
 use covenant_proto::v1::database_service_server::DatabaseServiceServer;
 use covenant_proto::v1::definition_service_server::DefinitionServiceServer;
+use covenant_proto::v1::evidence_service_server::EvidenceServiceServer;
 use covenant_proto::v1::failure_service_server::FailureServiceServer;
 use covenant_proto::v1::history_service_server::HistoryServiceServer;
 use covenant_proto::v1::inventory_service_server::InventoryServiceServer;
@@ -108,6 +109,7 @@ pub(crate) async fn serve(
             handle.clone(),
         )))
         .add_service(AdmissionServiceServer::new(AdmissionApi(handle.clone())))
+        .add_service(EvidenceServiceServer::new(AdmissionApi(handle.clone())))
         .add_service(StampServiceServer::new(snapshots.clone()))
         .add_service(HistoryServiceServer::new(sagas.clone()).max_decoding_message_size(MAX_FRAME_BYTES));
     let operators = operator_service::OperatorApi {

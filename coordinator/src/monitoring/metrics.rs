@@ -279,12 +279,7 @@ fn databases(report: &mut Report, driver: &Driver) {
         ages,
     );
     let help = "The time since a replica of the application last listed the XA resource's prepared branches.";
-    let scans = all().filter_map(|(name, _)| {
-        Some((
-            name.as_str(),
-            driver.resource(name)?.unscanned_for().as_secs_f64(),
-        ))
-    });
+    let scans = all().filter_map(|(name, _)| Some((name.as_str(), driver.unscanned(name)?.0.as_secs_f64())));
     report.gauges("covenant_resource_scan_age_seconds", help, "database", scans);
     let help =
         "Transactions that were aborted because an agent found one of their branches past its deadline.";

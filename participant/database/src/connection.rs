@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use covenant_agent::xa::XaId;
-use covenant_rules::Decision;
+use covenant_rules::{Decision, Lineage};
 use mysql_async::prelude::Queryable;
 
 use crate::prepared::Prepared;
@@ -22,6 +22,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 pub struct Database {
     kind: Kind,
     pub(crate) reports_waits: bool,
+    pub(crate) neighbours: Vec<Lineage>,
 }
 
 enum Kind {
@@ -44,8 +45,17 @@ impl Database {
                 return Err(Error::Address(why.into()));
             }
         };
-        let reports_waits = true;
-        Ok(Self { kind, reports_waits })
+        Ok(Self {
+            kind,
+            reports_waits: true,
+            neighbours: Vec::new(),
+        })
+    }
+
+    /// Names the logs of other coordinators that use this database, so that they are not taken for lost ones.
+    #[must_use]
+    pub fn shared_with(self, neighbours: Vec<Lineage>) -> Self {
+        Self { neighbours, ..self }
     }
 
     /// Sets whether its agent reports lock waits, as it does by default. If not, only lock timeouts end the deadlocks that

@@ -5,13 +5,16 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use covenant_agent::progress::Release;
 use covenant_agent::xa::{self, XaId};
 use covenant_agent::{BranchId, Undecided, Verdict};
 use covenant_client::{Link, Refusal, RefusalKind};
 use covenant_codec::ids;
+use covenant_losses::partners;
 use covenant_participant::waits::{self, LockWaits};
 use covenant_proto::v1::admission_service_client::AdmissionServiceClient;
 use covenant_proto::v1::agent_service_client::AgentServiceClient;
+use covenant_proto::v1::evidence_service_client::EvidenceServiceClient;
 use covenant_proto::v1::history_service_client::HistoryServiceClient;
 use covenant_proto::v1::inventory_service_client::InventoryServiceClient;
 use covenant_proto::v1::participant_service_client::ParticipantServiceClient;
@@ -241,17 +244,42 @@ impl Coordinator {
         Ok(self.call_if_known(call).await?.unwrap_or_default())
     }
 
-    pub(crate) async fn report_other_logs(&self, logs: Vec<v1::OtherLog>, first: bool) -> Result<(), Error> {
-        let (mut service, database) = (
-            AdmissionServiceClient::new(self.channel.clone()),
-            self.name.to_string(),
-        );
-        let call = service.report_other_logs(self.request(v1::ReportOtherLogsRequest {
+    /// Returns the closed logs. An older coordinator gets the report without the evidence, and gives `None`.
+    pub(crate) async fn compare_logs(
+        &self,
+        own: Lineage,
+        logs: Vec<v1::OtherLog>,
+        evidence: Vec<v1::LogEvidence>,
+        first: bool,
+    ) -> Result<Option<Vec<Lineage>>, Error> {
+        let database = self.name.to_string();
+        let older = v1::ReportOtherLogsRequest {
             database,
             logs,
             first,
-        }));
-        self.call_if_known(call).await.map(drop)
+        };
+        let (mut service, report) = (
+            EvidenceServiceClient::new(self.channel.clone()),
+            Some(older.clone()),
+        );
+        let call = service.compare_logs(self.request(v1::CompareLogsRequest { report, evidence, log: Some(ids::lineage(own)) }));
+        if let Some(answer) = self.call_if_known(call).await? {
+            return Ok(Some(answer.closed.into_iter().map(ids::from_lineage).collect()));
+        }
+        let mut service = AdmissionServiceClient::new(self.channel.clone());
+        let call = service.report_other_logs(self.request(older));
+        self.call_if_known(call).await.map(|_| None)
+    }
+
+    pub(crate) async fn release(&self, stored: Floor, proofs: &[XaId]) -> Result<Release, Error> {
+        let request = v1::ReleaseProofsRequest {
+            database: self.name.to_string(),
+            low_water: Some(ids::floor(stored)),
+            xa_ids: proofs.iter().map(ToString::to_string).collect(),
+        };
+        let mut service = EvidenceServiceClient::new(self.channel.clone());
+        let answer = self.call(service.release_proofs(self.request(request))).await?;
+        Ok(partners::read_release(&answer, proofs.len()))
     }
 
     pub(crate) async fn commits(

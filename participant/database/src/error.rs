@@ -5,6 +5,7 @@
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
 
+use covenant_agent::progress::Stop;
 use futures_util::FutureExt;
 
 use crate::Problem;
@@ -46,19 +47,6 @@ pub enum Error {
 }
 
 impl Error {
-    pub(crate) fn tables_missing() -> Self {
-        Self::Stored(
-            "the database lacks the agent's tables, although it had them when it last joined; correct the URL or \
-             restore the database. To begin again without its commits, run `covenant participant retire NAME`"
-                .into(),
-        )
-    }
-
-    pub(crate) fn unless_unchanged(is_unchanged: bool) -> Result<(), Self> {
-        let why = "the agent's tables were replaced with other or older ones while it was running";
-        is_unchanged.then_some(()).ok_or_else(|| Self::Stored(why.into()))
-    }
-
     pub(crate) fn of_panic(panic: &(dyn Any + Send)) -> Self {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
@@ -79,6 +67,21 @@ impl Error {
 pub(crate) async fn guarded<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let ended = AssertUnwindSafe(work).catch_unwind().await;
     ended.unwrap_or_else(|panic| Err(Error::of_panic(&*panic)))
+}
+
+impl From<Stop> for Error {
+    fn from(stop: Stop) -> Self {
+        match stop {
+            Stop::Replaced => Self::Replaced,
+            Stop::TablesMissing => Self::Stored(
+                "the database lacks the agent's tables, although it had them when it last joined; correct the URL or \
+                 restore the database. To begin again without its commits, run `covenant participant retire NAME`"
+                    .into(),
+            ),
+            Stop::Restored => Self::Stored("the agent's tables were replaced with other or older ones while it was running".into()),
+            Stop::Retired => Self::Coordinator("the agent's name was retired meanwhile".into()),
+        }
+    }
 }
 
 impl From<covenant_postgres::Error> for Error {

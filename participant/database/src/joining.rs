@@ -1,50 +1,34 @@
-//! Begins a session: raises the incarnation, looks for signs of a restored database, and says Hello.
-//!
-//! No mark is raised before the coordinator has admitted the database, so an old copy keeps the evidence against it.
+//! Carries out the reads and writes of a join. `covenant_agent::joining` decides them.
+
+mod inventory;
 
 use std::time::Duration;
 
 use covenant_agent::BranchId;
-use covenant_agent::inventory::{Found, Inventory};
-use covenant_agent::xa::Tag;
+use covenant_agent::joining::{self, Holder, Joining, Steps};
+use covenant_agent::progress::{Coverage, Progress, Row, Stop};
+use covenant_agent::xa::{MAX_DURATION_MS, Tag};
 use covenant_codec::frame;
-use covenant_proto::v1::{JoinRequest, JoinResponse, OtherLog};
-use covenant_rules::{Floor, Hello, Incarnation, Lineage, Lsn, Seen, Xid};
+use covenant_proto::v1::{JoinRequest, JoinResponse};
+use covenant_rules::{Hello, Incarnation, Lineage, Lsn, Millis, Xid};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Streaming;
 
 use crate::connection::Connection;
 use crate::coordinator::{CALL_TIMEOUT, Coordinator, Log};
-use crate::inventory::Servers;
-use crate::tables::{self, Start, Tables};
+use crate::tables::{self, Tables};
 use crate::{Database, Error, other_logs};
 
 /// The most frames that wait to be sent. Beyond it the session ends, and the coordinator repeats what is due.
 const MAX_UNSENT_FRAMES: usize = 1_024;
 
-/// How often an old copy is compared again while the agent is refused.
-const INVENTORY_PERIOD: Duration = Duration::from_secs(5);
-
-/// How long an agent that has stood by lets the other one join a coordinator that has just started.
-const HEAD_START: Duration = Duration::from_millis(500);
-
-/// A database's identity and low-water mark, and the highest attempt that the coordinator expects of it.
-type Compared = (Lineage, Floor, Option<Xid>);
-
 /// What an agent remembers from one session to the next.
 #[derive(Default)]
 pub(crate) struct Memory {
-    /// The incarnation that this process stored, until it finds that another agent has replaced it.
-    own: Option<Incarnation>,
-    /// What the last inventory found to be an old copy, and when.
-    old_copy: Option<(Compared, Instant)>,
-    /// Whether another agent had the name at the last attempt that reached the coordinator.
-    has_stood_by: bool,
-    /// Counts the Hellos.
-    connections: u64,
-    /// The highest position that the last session saw, and its log.
-    pub(crate) seen: Option<(Lineage, Lsn)>,
+    pub(crate) rules: Joining,
+    /// When the first join began.
+    began: Option<Instant>,
     /// The server and its version.
     pub(crate) server: String,
 }
@@ -55,16 +39,16 @@ pub(crate) struct Joined {
     pub(crate) former: Vec<Lineage>,
     /// The former logs that have no branch here, because they are those of a restored site's original.
     pub(crate) originals: Vec<Lineage>,
-    pub(crate) identity: Lineage,
-    pub(crate) start: Start,
+    pub(crate) progress: Progress,
     pub(crate) max_silence: Duration,
-    /// The branches whose proofs the inventory found.
-    pub(crate) proven: Vec<BranchId>,
-    /// The marks of other logs, as they were reported.
-    pub(crate) other_logs: Vec<OtherLog>,
+    pub(crate) has_other_logs: bool,
     pub(crate) connection: Connection,
     /// The server that the connection leads to.
     pub(crate) instance: Vec<Vec<String>>,
+    pub(crate) stream: Stream,
+}
+
+pub(crate) struct Stream {
     pub(crate) outbound: mpsc::Sender<JoinRequest>,
     pub(crate) inbound: Streaming<JoinResponse>,
     /// Whether the coordinator can answer a caller before the acknowledgement.
@@ -88,66 +72,39 @@ impl Database {
     }
 }
 
-/// Joins, unless another agent has the name. Two agents would otherwise replace each other for ever.
 pub(crate) async fn join(
     database: &Database,
     coordinator: &Coordinator,
     memory: &mut Memory,
 ) -> Result<Joined, Error> {
     let log = coordinator.log().await?;
-    // The session that holds the name may be this agent's own, whose end the coordinator has not noticed yet.
-    if log.is_joined && memory.own.is_none() {
-        memory.has_stood_by = true;
-        return Err(Error::Replaced);
-    }
-    let holder = coordinator.holder().await?;
-    // If both joined at once, the later one would end the other's session in the middle of the first commits.
-    if std::mem::take(&mut memory.has_stood_by) && holder.incarnation == 0 {
-        tokio::time::sleep(HEAD_START).await;
-        return Err(Error::Replaced);
-    }
-    let is_new = log.acknowledged.is_none() && holder.identity.is_none();
-    let connection = database.open(is_new.then_some(log.max_silence)).await?;
-    let mut connection = connection.ok_or_else(Error::tables_missing)?;
     let tables = Tables {
         tag: Tag::of(coordinator.name.as_str()),
         log: log.lineage,
     };
-    let Greeting {
-        hello,
-        is_old_copy,
-        compared,
-        proven,
-        other_logs,
-    } = greeting(
-        &mut connection,
+    let mut servers = Servers {
+        database,
         coordinator,
+        log: &log,
         tables,
-        (&log, is_new, holder.incarnation),
-        memory,
-    )
-    .await?;
-    let (outbound, frames) = mpsc::channel(MAX_UNSENT_FRAMES);
-    let greeting = JoinRequest {
-        hello: Some(frame::hello(&hello)),
-        ..JoinRequest::default()
+        began: *memory.began.get_or_insert_with(Instant::now),
+        server: &mut memory.server,
+        identity: Lineage::NOBODY,
+        position: 0,
+        has_other_logs: false,
+        connection: None,
+        stream: None,
     };
-    outbound.try_send(greeting).expect("a new channel has room");
-    let (mut inbound, answers_early) = coordinator.join(frames).await?;
-    let first = welcome(coordinator, &mut inbound, log.lineage).await?;
-    // The name was retired after the inventory, so the losses are not final yet. The session would erase their evidence.
-    if is_old_copy && log.acknowledged != coordinator.log().await?.acknowledged {
-        return Err(Error::Coordinator(
-            "the agent's name was retired meanwhile".into(),
-        ));
-    }
+    let known = joining::Log {
+        lineage: log.lineage,
+        former: log.former.clone(),
+        is_joined: log.is_joined,
+        acknowledged: log.acknowledged,
+    };
+    let progress = memory.rules.join(&coordinator.name, &known, &mut servers).await?;
+    let (mut connection, stream) = servers.connection.zip(servers.stream).expect("a join opens both");
     // An earlier session may have ended while a commit was waiting for a standby.
     tables.wait_for_standbys(&mut connection).await?;
-    let start = tables.own_start(&mut connection, hello.incarnation).await?;
-    // A dump may have been loaded since the inventory began.
-    Error::unless_unchanged(compared.is_none_or(|then| {
-        then.position <= start.position && then.marks.low_water <= start.marks.low_water
-    }))?;
     let parted = tables.logs_of_original(&mut connection).await?;
     let (originals, former) = log.former.iter().partition(|one| parted.contains(one));
     Ok(Joined {
@@ -155,17 +112,123 @@ pub(crate) async fn join(
         former,
         originals,
         instance: connection.instance().await?,
-        identity: hello.lineage,
-        start,
+        progress,
         max_silence: log.max_silence,
-        proven,
-        other_logs,
+        has_other_logs: servers.has_other_logs,
         connection,
-        outbound,
-        inbound,
-        answers_early,
-        first,
+        stream,
     })
+}
+
+/// The database and the coordinator, and what one join has opened and read so far.
+struct Servers<'a> {
+    database: &'a Database,
+    coordinator: &'a Coordinator,
+    log: &'a Log,
+    tables: Tables,
+    began: Instant,
+    server: &'a mut String,
+    identity: Lineage,
+    position: Lsn,
+    has_other_logs: bool,
+    connection: Option<Connection>,
+    stream: Option<Stream>,
+}
+
+impl Servers<'_> {
+    fn connection(&mut self) -> Result<&mut Connection, Stop> {
+        self.connection.as_mut().ok_or(Stop::TablesMissing)
+    }
+}
+
+impl Steps<Error> for Servers<'_> {
+    fn uptime(&self) -> Millis {
+        self.began.elapsed().as_millis() as u64
+    }
+
+    async fn pause(&mut self, time: Millis) -> Result<(), Error> {
+        tokio::time::sleep(Duration::from_millis(time)).await;
+        Ok(())
+    }
+
+    async fn holder(&mut self) -> Result<Holder, Error> {
+        let holder = self.coordinator.holder().await?;
+        Ok(Holder {
+            exists: holder.identity.is_some(),
+            incarnation: holder.incarnation,
+        })
+    }
+
+    async fn acknowledged(&mut self) -> Result<Option<Xid>, Error> {
+        Ok(self.coordinator.log().await?.acknowledged)
+    }
+
+    async fn open(&mut self, may_create: bool) -> Result<Option<Lineage>, Error> {
+        self.connection = self
+            .database
+            .open(may_create.then_some(self.log.max_silence))
+            .await?;
+        let Some(connection) = &mut self.connection else {
+            return Ok(None);
+        };
+        (*self.server, self.identity) = tables::describe(connection).await?;
+        Ok(Some(self.identity))
+    }
+
+    async fn row(&mut self) -> Result<Option<Row>, Error> {
+        let row = self.tables.start(self.connection()?).await?;
+        self.position = row.map_or(0, |row| row.position);
+        Ok(row)
+    }
+
+    async fn has_any_row(&mut self) -> Result<bool, Error> {
+        Tables::has_any_row(self.connection()?).await
+    }
+
+    async fn raise(&mut self, last: Option<Row>, counter: u64) -> Result<Incarnation, Error> {
+        self.tables
+            .raise_incarnation(self.connection()?, last, counter)
+            .await
+    }
+
+    async fn report_other_logs(&mut self, is_first: bool) -> Result<bool, Error> {
+        let (database, tables, now) = (self.database, self.tables, self.log.now);
+        // An empty report counts too: the database may be an empty one, or a copy from before a log that is lost.
+        let (logs, evidence) = other_logs::read(self.connection()?, database, tables, now).await?;
+        self.has_other_logs = !logs.is_empty();
+        Ok(self
+            .coordinator
+            .compare_logs(tables.log, logs, evidence, is_first)
+            .await?
+            .is_some())
+    }
+
+    async fn hello(&mut self, hello: Hello) -> Result<(), Error> {
+        let (outbound, frames) = mpsc::channel(MAX_UNSENT_FRAMES);
+        let greeting = JoinRequest {
+            hello: Some(frame::hello(&hello)),
+            ..JoinRequest::default()
+        };
+        outbound.try_send(greeting).expect("a new channel has room");
+        let (mut inbound, answers_early) = self.coordinator.join(frames).await?;
+        let first = welcome(self.coordinator, &mut inbound, self.tables.log).await?;
+        self.stream = Some(Stream {
+            outbound,
+            inbound,
+            answers_early,
+            first,
+        });
+        Ok(())
+    }
+
+    async fn leftovers(&mut self) -> Result<(Coverage, Vec<BranchId>), Error> {
+        let (tables, now, connection) = (self.tables, self.log.now, self.connection()?);
+        let mut proofs = tables
+            .overdue_proofs(connection, now..now + 2 * MAX_DURATION_MS)
+            .await?;
+        proofs.retain(|branch| branch.log == tables.log);
+        Ok((tables.evidence(connection).await?.coverage, proofs))
+    }
 }
 
 /// Waits for the first frame, which must welcome the agent to this log.
@@ -182,94 +245,4 @@ async fn welcome(
             "its Welcome is invalid, or names another log".into(),
         )),
     }
-}
-
-/// A Hello, and what the inventory before it has seen.
-struct Greeting {
-    hello: Hello,
-    is_old_copy: bool,
-    /// The agent's row before the inventory.
-    compared: Option<Start>,
-    proven: Vec<BranchId>,
-    other_logs: Vec<OtherLog>,
-}
-
-async fn greeting(
-    connection: &mut Connection,
-    coordinator: &Coordinator,
-    tables: Tables,
-    (log, is_new, highest): (&Log, bool, u64),
-    memory: &mut Memory,
-) -> Result<Greeting, Error> {
-    let (server, lineage) = tables::describe(connection).await?;
-    memory.server = server;
-    let last = tables.start(connection).await?;
-    // A dump has the incarnation of its time, and the coordinator would take that for a second copy of the database.
-    let own =
-        last.filter(|start| Some(start.incarnation) == memory.own && start.incarnation.counter >= highest);
-    if own.is_none() && log.is_joined {
-        memory.own = None;
-        return Err(Error::Replaced);
-    }
-    let low_water = last.map(|start| start.marks.low_water).unwrap_or_default();
-    let (copy, mut proven) = ((lineage, low_water, log.acknowledged), Vec::new());
-    let found = match memory.old_copy {
-        Some((same, at)) if same == copy && at.elapsed() < INVENTORY_PERIOD => Found::OldCopy,
-        _ => {
-            let inventory = Inventory {
-                log: log.lineage,
-                former: &log.former,
-                acknowledged: log.acknowledged,
-                low_water,
-            };
-            let mut servers = Servers {
-                connection,
-                coordinator,
-                tables,
-                identity: lineage,
-                position: last.map_or(0, |start| start.position),
-                now: log.now,
-                proven: &mut proven,
-            };
-            let found = inventory.take(&mut servers).await?;
-            memory.old_copy = (found == Found::OldCopy).then(|| (copy, Instant::now()));
-            found
-        }
-    };
-    // A dump may be loading, and would fail on a row of the agent's.
-    if last.is_none() && (found == Found::OldCopy || !is_new && !Tables::has_any_row(connection).await?) {
-        return Err(Error::tables_missing());
-    }
-    // This comes before the first row for this log, because only a database without one can show that the log is a new one.
-    let other_logs = other_logs::report(connection, coordinator, tables, (log.now, last.is_none())).await?;
-    let start = match own {
-        Some(start) => start,
-        None => tables.raise_incarnation(connection, last, highest).await?,
-    };
-    memory.own = Some(start.incarnation);
-    memory.connections += 1;
-    let seen = memory
-        .seen
-        .filter(|(of, _)| *of == log.lineage)
-        .map_or(0, |(_, position)| position);
-    let position = Seen {
-        lineage: log.lineage,
-        position: start.position.max(seen),
-        promised: found.promised(start.marks.promised, log.acknowledged),
-    };
-    let hello = Hello {
-        name: coordinator.name.clone(),
-        lineage,
-        incarnation: start.incarnation,
-        connection: memory.connections,
-        positions: vec![position],
-        supports_presumed_commit: false,
-    };
-    Ok(Greeting {
-        hello,
-        is_old_copy: found == Found::OldCopy,
-        compared: last,
-        proven,
-        other_logs,
-    })
 }

@@ -6,8 +6,8 @@
 //! | module | what it does |
 //! |---|---|
 //! | `supervisor` | opens one session after another, and stands by while another agent has the name |
-//! | `joining`, `inventory` | raise the incarnation and say Hello; first gather the facts that show lost commits |
-//! | `other_logs` | reports what the database remembers of a log that may be lost |
+//! | `joining` | carries out the reads and writes of a join |
+//! | `other_logs`, `evidence` | store and report what the database remembers of a log that may be lost |
 //! | `lookups` | finds proofs and keys for an operator, and corrects the keys of settled losses |
 //! | `session` | runs the state machine, combines its requests into statements, and tests that the database can commit |
 //! | `locked_out`, `blockers` | finish decided branches while the agent's tables are locked, and say who locks them |
@@ -29,7 +29,7 @@ mod commands;
 mod connection;
 mod coordinator;
 mod error;
-mod inventory;
+mod evidence;
 mod joining;
 mod locked_out;
 mod lookups;

@@ -4,26 +4,25 @@ use std::collections::BTreeMap;
 
 use covenant_agent::xa::{MAX_DURATION_MS, XaId};
 use covenant_codec::ids;
-use covenant_proto::v1::OtherLog;
+use covenant_losses::{MAX_OTHER_BRANCHES, MAX_OTHER_LOGS, partners};
+use covenant_proto::v1::{LogEvidence, OtherLog};
 use covenant_rules::{Floor, Lineage, UnixMillis};
 
-use crate::Error;
 use crate::connection::Connection;
 use crate::coordinator::Coordinator;
 use crate::prepared::Prepared;
 use crate::tables::Tables;
+use crate::{Database, Error};
 
-/// The limits of one report.
-const MAX_LOGS: usize = 16;
-const MAX_BRANCHES: usize = 20_000;
+type Logs = (Vec<OtherLog>, Vec<LogEvidence>);
 
 /// Reads the marks of the most recent other logs.
-async fn marks(connection: &mut Connection, tables: Tables) -> Result<Vec<OtherLog>, Error> {
+async fn marks(connection: &mut Connection, database: &Database, tables: Tables) -> Result<Logs, Error> {
     let (prefix, tag, clock, own) = (connection.prefix(), tables.tag, tables.clock_tag(), tables.log.0);
     let read = format!(
         "SELECT m.log, m.low_counter, m.low_seq, m.promised_counter, coalesce(c.log_position, 0) \
          FROM {prefix}mark m LEFT JOIN {prefix}mark c ON c.tag = '{clock}' AND c.log = m.log \
-         WHERE m.tag = '{tag}' AND m.log <> '{own:032x}' ORDER BY 5 DESC, 1 LIMIT {MAX_LOGS}"
+         WHERE m.tag = '{tag}' AND m.log <> '{own:032x}' ORDER BY 5 DESC, 1 LIMIT {MAX_OTHER_LOGS}"
     );
     let log = |row: &Vec<String>| {
         let [counter, seq, promised, stored] = [1, 2, 3, 4].map(|at| row[at].parse::<u64>().ok());
@@ -36,23 +35,43 @@ async fn marks(connection: &mut Connection, tables: Tables) -> Result<Vec<OtherL
             ..OtherLog::default()
         })
     };
-    Ok(connection.rows(&read).await?.iter().filter_map(log).collect())
+    let (logs, mut evidence) = (
+        Vec::from_iter(connection.rows(&read).await?.iter().filter_map(log)),
+        Vec::new(),
+    );
+    for one in &logs {
+        let log = ids::from_lineage(one.log.unwrap_or_default());
+        let found = Tables { log, ..tables }.evidence(connection).await?;
+        let since = found
+            .coverage
+            .since(ids::from_floor(one.low_water.unwrap_or_default()));
+        evidence.push(LogEvidence {
+            partners_since: since.map(ids::floor),
+            partners: partners::write(&found.partners),
+            closed: found.closed_at == Some(stored(one)),
+            shared: database.neighbours.contains(&log),
+        });
+    }
+    Ok((logs, evidence))
 }
 
-/// Reports the marks with the branches, and returns the marks.
-pub(crate) async fn report(
+fn stored(log: &OtherLog) -> UnixMillis {
+    log.stored
+        .as_ref()
+        .and_then(covenant_client::from_timestamp)
+        .unwrap_or_default()
+}
+
+/// Reads the marks with the branches.
+pub(crate) async fn read(
     connection: &mut Connection,
-    coordinator: &Coordinator,
+    database: &Database,
     tables: Tables,
-    (now, is_first): (UnixMillis, bool),
-) -> Result<Vec<OtherLog>, Error> {
-    let marks = marks(connection, tables).await?;
-    if marks.is_empty() {
-        // The database may be an empty one, or a copy from before a log that is lost.
-        return coordinator
-            .report_other_logs(Vec::new(), is_first)
-            .await
-            .map(|()| marks);
+    now: UnixMillis,
+) -> Result<Logs, Error> {
+    let (mut logs, evidence) = marks(connection, database, tables).await?;
+    if logs.is_empty() {
+        return Ok((logs, evidence));
     }
     // The proofs are read last, because another session may be committing a branch now.
     let prepared = connection
@@ -66,13 +85,12 @@ pub(crate) async fn report(
     let proven = tables
         .overdue_proofs(connection, 0..now + 2 * MAX_DURATION_MS)
         .await?;
-    let mut logs = marks.clone();
-    let places = marks.iter().enumerate();
+    let places = logs.iter().enumerate();
     let places = BTreeMap::from_iter(places.filter_map(|(at, one)| Some((ids::from_lineage(one.log?), at))));
     let all = prepared.chain(proven.into_iter().map(|branch| (branch, true)));
     for (branch, is_proven) in all
         .filter(|(one, _)| places.contains_key(&one.log))
-        .take(MAX_BRANCHES)
+        .take(MAX_OTHER_BRANCHES)
     {
         let (log, tag) = (&mut logs[places[&branch.log]], tables.tag);
         let list = if is_proven {
@@ -82,23 +100,23 @@ pub(crate) async fn report(
         };
         list.push(XaId { branch, tag }.to_string());
     }
-    coordinator.report_other_logs(logs, is_first).await?;
-    Ok(marks)
+    Ok((logs, evidence))
 }
 
-/// Reports the marks if they have changed, which shows that their log is not lost.
-pub(crate) async fn report_changes(
+/// Reports the marks again, because a change shows that their log is not lost. Returns the logs that are closed now,
+/// each with the time of its marks.
+pub(crate) async fn report_again(
     connection: &mut Connection,
-    coordinator: &Coordinator,
+    (database, coordinator): (&Database, &Coordinator),
     tables: Tables,
-    reported: &[OtherLog],
-) -> Result<(), Error> {
-    if !reported.is_empty() {
-        let marks = marks(connection, tables).await?;
-        if marks != reported {
-            // The next thorough sweep tries again.
-            drop(coordinator.report_other_logs(marks, false).await);
-        }
-    }
-    Ok(())
+) -> Result<Vec<(Lineage, UnixMillis)>, Error> {
+    let (logs, evidence) = marks(connection, database, tables).await?;
+    let open = logs.iter().zip(&evidence).filter(|(_, more)| !more.closed);
+    let mut open =
+        Vec::from_iter(open.filter_map(|(one, _)| Some((ids::from_lineage(one.log?), stored(one)))));
+    // The next thorough sweep tries again.
+    let closed = coordinator.compare_logs(tables.log, logs, evidence, false).await;
+    let closed = closed.ok().flatten().unwrap_or_default();
+    open.retain(|(log, _)| closed.contains(log));
+    Ok(open)
 }

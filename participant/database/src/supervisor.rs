@@ -126,13 +126,13 @@ impl Supervisor {
         while self.commands.try_recv().is_ok() {}
         let activity = Activity::new();
         let mut beside = watch_waits((database, coordinator), &joined, &self.released, &activity);
-        let (tables, own) = (joined.tables, joined.start.incarnation);
+        let (tables, own) = (joined.tables, joined.progress.stored().incarnation);
         beside.spawn(lookups::run(database.clone(), coordinator.clone(), tables, own).in_current_span());
         let session = session::run(
             joined,
             (database, coordinator),
             &activity,
-            &mut self.memory.seen,
+            &mut self.memory.rules,
             &mut self.reporter,
             &mut self.commands,
         );

@@ -5,9 +5,10 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
+use covenant_agent::progress::{Coverage, Row, Write};
 use covenant_agent::xa::{Tag, XaId};
 use covenant_agent::{BranchId, Marks};
-use covenant_rules::{Floor, Incarnation, Lineage, Lsn, UnixMillis};
+use covenant_rules::{Floor, Incarnation, Lineage, UnixMillis};
 
 use crate::Error;
 use crate::connection::Connection;
@@ -23,28 +24,18 @@ pub(crate) struct Tables {
     pub(crate) log: Lineage,
 }
 
-/// What the agent's row says about its last start.
-#[derive(Clone, Copy)]
-pub(crate) struct Start {
-    pub(crate) incarnation: Incarnation,
-    pub(crate) position: Lsn,
-    pub(crate) marks: Marks,
-}
-
-impl Start {
-    fn read(row: &[String], prefix: &str) -> Result<Self, Error> {
-        let numbers = Vec::from_iter(row.iter().filter_map(|value| value.parse::<u64>().ok()));
-        let Ok([counter, bits, position, stored @ ..]) = <[u64; 7]>::try_from(numbers) else {
-            return Err(Error::Stored(format!(
-                "the table {prefix}mark has the invalid row {row:?}; restore it from a backup"
-            )));
-        };
-        Ok(Self {
-            incarnation: Incarnation { counter, bits },
-            position,
-            marks: marks(stored),
-        })
-    }
+pub(crate) fn read_row(row: &[String], prefix: &str) -> Result<Row, Error> {
+    let numbers = Vec::from_iter(row.iter().filter_map(|value| value.parse::<u64>().ok()));
+    let Ok([counter, bits, position, stored @ ..]) = <[u64; 7]>::try_from(numbers) else {
+        return Err(Error::Stored(format!(
+            "the table {prefix}mark has the invalid row {row:?}; restore it from a backup"
+        )));
+    };
+    Ok(Row {
+        incarnation: Incarnation { counter, bits },
+        position,
+        marks: marks(stored),
+    })
 }
 
 fn marks([low_counter, low_seq, counter, seq]: [u64; 4]) -> Marks {
@@ -58,7 +49,7 @@ fn marks([low_counter, low_seq, counter, seq]: [u64; 4]) -> Marks {
 }
 
 /// The words that make an insertion of marks update the row if it exists.
-fn or_else(connection: &Connection) -> &'static str {
+pub(crate) fn or_else(connection: &Connection) -> &'static str {
     match connection {
         Connection::Postgres(_) => "ON CONFLICT (tag, log) DO UPDATE SET",
         Connection::MySql(_) => "ON DUPLICATE KEY UPDATE",
@@ -95,18 +86,18 @@ impl Tables {
         [self.tag.to_string(), format!("{:032x}", self.log.0)]
     }
 
-    /// The tag of a second row, whose `log_position` is the time when the marks were last stored. A new column would keep
-    /// older agents out, and a new table would not be replaced by an older dump.
+    /// The tag of a second row, whose `log_position` is the time when the marks were last stored, and whose two marks
+    /// are the coverage. A new column would keep older agents out, and an older dump would not replace a new table.
     pub(crate) fn clock_tag(self) -> String {
         format!("t{:.11}", self.tag.to_string())
     }
 
-    pub(crate) async fn start(self, connection: &mut Connection) -> Result<Option<Start>, Error> {
+    pub(crate) async fn start(self, connection: &mut Connection) -> Result<Option<Row>, Error> {
         let (prefix, key) = (connection.prefix(), self.key());
         let rows = connection
             .rows(&format!("SELECT {START} FROM {prefix}mark WHERE {key}"))
             .await?;
-        rows.first().map(|row| Start::read(row, prefix)).transpose()
+        rows.first().map(|row| read_row(row, prefix)).transpose()
     }
 
     /// Reads the row, and finds these branches among the prepared transactions.
@@ -114,38 +105,34 @@ impl Tables {
         self,
         connection: &mut Connection,
         branches: &[BranchId],
-    ) -> Result<(Option<Start>, Listed), Error> {
+    ) -> Result<(Option<Row>, Listed), Error> {
         let [tag, log] = self.key_values();
         let (row, listed) = connection.look([&tag, &log], &self.ids(branches)).await?;
-        let start = row.map(|row| Start::read(&row, connection.prefix()));
+        let start = row.map(|row| read_row(&row, connection.prefix()));
         Ok((start.transpose()?, listed))
     }
 
     /// Reads the row, and fails unless it has this incarnation.
-    pub(crate) async fn own_start(
-        self,
-        connection: &mut Connection,
-        own: Incarnation,
-    ) -> Result<Start, Error> {
+    pub(crate) async fn own_start(self, connection: &mut Connection, own: Incarnation) -> Result<Row, Error> {
         let start = self.start(connection).await?;
         start
             .filter(|start| start.incarnation == own)
             .ok_or(Error::Replaced)
     }
 
-    /// Raises the incarnation above that of `last`, and above `highest`. If another agent does the same, one of them fails.
+    /// Stores a new incarnation in place of that of `last`. If another agent does the same, only one of them is stored.
     pub(crate) async fn raise_incarnation(
         self,
         connection: &mut Connection,
-        last: Option<Start>,
-        highest: u64,
-    ) -> Result<Start, Error> {
+        last: Option<Row>,
+        counter: u64,
+    ) -> Result<Incarnation, Error> {
         // The columns are signed.
         let bits = getrandom::u64()
             .map_err(|why| Error::Unavailable(format!("there are no random numbers: {why}")))?
             >> 1;
         let before = last.map_or(0, |last| last.incarnation.counter);
-        let (prefix, counter) = (connection.prefix(), before.max(highest) + 1);
+        let prefix = connection.prefix();
         let raise = match last {
             Some(_) => format!(
                 "UPDATE {prefix}mark SET incarnation = {counter}, bits = {bits} WHERE {} AND incarnation = {before}",
@@ -161,7 +148,7 @@ impl Tables {
         if last.is_some() || self.start(connection).await?.is_none() {
             raised?;
         }
-        self.own_start(connection, Incarnation { counter, bits }).await
+        Ok(Incarnation { counter, bits })
     }
 
     /// Raises the `promised` mark, unless a later start has replaced this one.
@@ -203,21 +190,24 @@ impl Tables {
         connection.rows(&lock).await.map(drop)
     }
 
-    /// Raises the position and the low-water mark, and notes the time. The row must be locked.
+    /// Raises the position and the low-water mark, and notes the time and the coverage. The row must be locked.
     pub(crate) async fn store(
         self,
         connection: &mut Connection,
-        (position, Floor { counter, seq }): (Lsn, Floor),
+        Write { stored, coverage, .. }: Write,
         now: UnixMillis,
     ) -> Result<(), Error> {
         let (prefix, key, clock, log) = (connection.prefix(), self.key(), self.clock_tag(), self.log.0);
-        let or_else = or_else(connection);
+        let (or_else, position, Floor { counter, seq }) =
+            (or_else(connection), stored.position, stored.low_water);
+        let Coverage { from, until } = coverage.unwrap_or_default();
+        let [a, b, c, d] = [from.counter, from.seq, until.counter, until.seq];
         let write = format!(
             "UPDATE {prefix}mark SET low_counter = {counter}, low_seq = {seq} \
              WHERE {key} AND (low_counter, low_seq) < ({counter}, {seq}); \
              UPDATE {prefix}mark SET log_position = {position} WHERE {key} AND log_position < {position}; \
-             INSERT INTO {prefix}mark (tag, log, incarnation, bits, log_position) \
-             VALUES ('{clock}', '{log:032x}', 0, 0, {now}) {or_else} log_position = {now}"
+             INSERT INTO {prefix}mark (tag, log, {START}) VALUES ('{clock}', '{log:032x}', 0, 0, {now}, {a}, {b}, {c}, {d}) \
+             {or_else} log_position = {now}, low_counter = {a}, low_seq = {b}, promised_counter = {c}, promised_seq = {d}"
         );
         connection.execute(&write).await
     }

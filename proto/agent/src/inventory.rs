@@ -16,6 +16,7 @@ use crate::branch::{BranchId, Marks};
 const MAX_MISSING: usize = 50_000;
 
 /// A commit that the database must have.
+#[derive(Clone)]
 pub struct Commit {
     /// The attempt.
     pub xid: Xid,
@@ -26,6 +27,7 @@ pub struct Commit {
 }
 
 /// A part of the coordinator's commits, oldest first.
+#[derive(Clone)]
 pub struct Page {
     /// The commits.
     pub commits: Vec<Commit>,
@@ -117,6 +119,15 @@ impl Inventory<'_> {
     /// # Errors
     /// The first error of the sources. The inventory may be repeated from its beginning.
     pub async fn take<E>(&self, sources: &mut impl Sources<E>) -> Result<Found, E> {
+        self.take_noting(sources, &mut Vec::new()).await
+    }
+
+    /// As [`Inventory::take`]. `proven` gets the proofs on which the result rests.
+    pub(crate) async fn take_noting<E>(
+        &self,
+        sources: &mut impl Sources<E>,
+        proven: &mut Vec<(BranchId, Xid)>,
+    ) -> Result<Found, E> {
         // A database that has a mark for this log was compared with the former logs before it got that mark.
         let is_new = self.low_water == Floor::default();
         let mut logs = Vec::from_iter(self.former.iter().rev().copied().filter(|_| is_new));
@@ -125,7 +136,7 @@ impl Inventory<'_> {
         for log in logs {
             let (mark, mut after) = (sources.low_water(log).await?, None);
             while let Some(page) = sources.commits(log, mark, after).await? {
-                missing.extend(lacking(sources, log, &page.commits).await?);
+                missing.extend(lacking(sources, log, &page.commits, proven).await?);
                 let omitted = missing.drain(..missing.len().saturating_sub(MAX_MISSING)).next();
                 (first_omitted, after) = (first_omitted.or(omitted), page.next);
                 if after.is_none() {
@@ -168,7 +179,12 @@ impl Inventory<'_> {
 
 /// Commits the branches that are still prepared, as on a replica that has only the PREPARE. Returns the attempts with a
 /// branch that is gone.
-async fn lacking<E>(sources: &mut impl Sources<E>, log: Lineage, commits: &[Commit]) -> Result<Vec<Xid>, E> {
+async fn lacking<E>(
+    sources: &mut impl Sources<E>,
+    log: Lineage,
+    commits: &[Commit],
+    found: &mut Vec<(BranchId, Xid)>,
+) -> Result<Vec<Xid>, E> {
     let (mut owners, mut branches) = (Vec::new(), Vec::new());
     for commit in commits {
         branches.extend_from_slice(&commit.branches);
@@ -178,13 +194,19 @@ async fn lacking<E>(sources: &mut impl Sources<E>, log: Lineage, commits: &[Comm
         return Ok(Vec::new());
     }
     // The proofs are read last, because another session may be committing a branch now.
-    let prepared = sources.prepared(&branches).await?;
+    let mut prepared = sources.prepared(&branches).await?;
     for (at, branch) in branches.iter().enumerate() {
         if prepared[at] == Some(true) && !owners[at].is_settled {
             sources.commit(branch).await?;
         }
     }
+    // The database may have lost a branch since it was listed, and the commit's OK is no evidence.
+    if prepared.contains(&Some(true)) {
+        prepared = sources.prepared(&branches).await?;
+    }
     let (proven, marks) = sources.proofs(log, &branches).await?;
+    let kept = (0..branches.len()).filter(|at| proven[*at]);
+    found.extend(kept.map(|at| (branches[at].clone(), owners[at].xid)));
     let gone = (0..branches.len()).filter(|at| prepared[*at].is_none() && !proven[*at]);
     let mut gone = Vec::from_iter(gone.map(|at| owners[at].xid));
     gone.retain(|xid| !xid.is_below(marks.low_water));

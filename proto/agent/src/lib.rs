@@ -7,8 +7,9 @@
 //! and it acts only on facts that cannot change any more. So several agents and the application may work on one branch at
 //! the same time, and a request may reach the database long after its agent has died.
 //!
-//! The driver, in `participant/database`, owns the clock, the SQL and the session. It takes an [`inventory`] before each
-//! session. The coordinator's side of the rules is here too: [`Verdict`], [`may_fence`], [`Abandoned`] and [`LostTail`].
+//! The driver, in `participant/database`, owns the clock, the SQL and the session. [`joining`] decides whether a
+//! session may begin, after an [`inventory`], and then [`progress`] decides what it may store and delete.
+//! The coordinator's side of the rules is here too: [`Verdict`], [`may_fence`], [`Abandoned`] and [`LostTail`].
 //! [`scan`] applies the same verdicts to XA resources, which have no agent.
 
 #![no_std]
@@ -20,9 +21,11 @@ mod event;
 mod fencing;
 pub mod inventory;
 mod job;
+pub mod joining;
 mod lost_tail;
 mod machine;
 mod overdue;
+pub mod progress;
 pub mod scan;
 #[cfg(test)]
 mod tests;

@@ -33,7 +33,7 @@ impl LostTail {
         self.welcomed.insert(name.clone(), true);
     }
 
-    /// Notes a record that the coordinator's machine has appended.
+    /// Notes any record that the coordinator has appended.
     pub fn note_append(&mut self, lsn: Lsn) {
         self.appended.get_or_insert((lsn - 1, lsn)).1 = lsn;
     }

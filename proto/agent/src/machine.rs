@@ -5,7 +5,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use covenant_rules::{Floor, Lineage, NoReason, ToCoordinator, TransactionId, UnixMillis, Vote, Xid};
+use covenant_rules::{Floor, Lineage, NoReason, Noted, ToCoordinator, TransactionId, UnixMillis, Vote, Xid};
 
 use crate::branch::BranchId;
 use crate::event::{Answer, Effect, Event, Finding, Request, Task};
@@ -44,6 +44,8 @@ pub struct Agent {
     asked_to_vote: BTreeMap<Xid, Vec<BranchId>>,
     /// Proofs that can be deleted once the low-water mark has passed their attempt.
     proven: BTreeMap<BranchId, Xid>,
+    /// The proofs that were read since the driver last asked.
+    newly_proven: Noted<Vec<(BranchId, Xid)>>,
     findings: BTreeMap<BranchId, Finding>,
     /// The time of the scan that is under way.
     scanning: Option<UnixMillis>,
@@ -123,6 +125,11 @@ impl Agent {
     #[must_use]
     pub fn proven(&self) -> &BTreeMap<BranchId, Xid> {
         &self.proven
+    }
+
+    /// The proofs that it has read since the last call, for [`crate::progress::Progress::note_proven`].
+    pub fn take_proven(&mut self) -> Vec<(BranchId, Xid)> {
+        core::mem::take(&mut self.newly_proven.0)
     }
 
     /// Whether a job waits for [`Event::Retry`].
@@ -300,6 +307,11 @@ impl Agent {
             (Next::Committed(xid), task) => {
                 for branch in job.branches {
                     self.findings.remove(&branch);
+                    // Nothing stores a former log's mark, so its proof may be one that was deleted long ago.
+                    if self.log == Some(xid.lineage) && self.newly_proven.0.len() < self.limits.max_remembered
+                    {
+                        self.newly_proven.0.push((branch.clone(), xid));
+                    }
                     if self.proven.len() < self.limits.max_remembered {
                         self.proven.insert(branch, xid);
                     }

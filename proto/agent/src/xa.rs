@@ -69,6 +69,12 @@ impl Tag {
         let hash = Sha256::digest(name);
         Self(hash[..6].iter().fold(0, |tag, byte| tag << 8 | u64::from(*byte)))
     }
+
+    /// The 44 bits under which the database `own` stores what it has shared with `partner`.
+    #[must_use]
+    pub fn of_pair(own: &str, partner: &str) -> u64 {
+        Self::of(&format!("{own} {partner}")).0 >> 4
+    }
 }
 
 impl fmt::Display for Tag {

@@ -1,6 +1,7 @@
 //! Selects the commits that a database must have, and describes those that it lacks (A15).
 //!
-//! No retained commit at or above the database's low-water mark is left out, unless an operator has forgotten its hazard.
+//! No retained commit at or above the database's low-water mark is left out, unless an operator has forgotten its hazard
+//! without settling it.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -9,7 +10,7 @@ use covenant_proto::v1::Loss;
 use covenant_rules::coordinator::{Coordinator, View};
 use covenant_rules::{BranchState, Floor, Lineage, Name, Presumption, UnixMillis, Xid, is_branch_list};
 
-use crate::list::of_view;
+use crate::list::{Losses, of_view};
 
 /// A log's birth is this long before its creation.
 const BIRTH_LEAD_MS: UnixMillis = 5_000;
@@ -92,7 +93,23 @@ impl Missing {
         Some(Self {
             loss: of_view(view, name),
             voter: own.lineage?,
-            is_acknowledged: own.state == BranchState::Committed,
+            is_acknowledged: matches!(own.state, BranchState::Committed | BranchState::Forgotten),
         })
+    }
+}
+
+impl Losses {
+    /// The list of branches that an inventory looks for, and whether it must leave a prepared one alone. A hazard that
+    /// was settled counts too, because a copy from before that lacks the correction.
+    #[must_use]
+    pub fn to_compare<'a>(&self, view: &'a View, name: &Name) -> Option<(&'a [u8], bool)> {
+        let entry = self
+            .entries
+            .get(&(view.transaction_id.to_string(), name.to_string()));
+        if let Some(list) = listed_operation(view, name) {
+            return Some((list, entry.is_some_and(|one| one.settled)));
+        }
+        let own = entry.and(view.branches.iter().find(|one| one.participant == *name))?;
+        Some((own.operation.0.as_deref()?, true))
     }
 }

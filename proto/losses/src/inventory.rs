@@ -70,6 +70,10 @@ impl Losses {
                     let settled = has_correction(known);
                     next = LossRecord {
                         settled,
+                        loss: known.loss.clone().map(|loss| Loss {
+                            hazard: false,
+                            ..loss
+                        }),
                         provisional_for: next.provisional_for.filter(|_| !settled),
                         ..known.clone()
                     };

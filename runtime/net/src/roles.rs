@@ -66,6 +66,8 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ("/covenant.v1.LossService/SettleLosses", ORDER),
     ("/covenant.v1.AdmissionService/GetHolder", JOIN),
     ("/covenant.v1.AdmissionService/ReportOtherLogs", JOIN),
+    ("/covenant.v1.EvidenceService/CompareLogs", JOIN),
+    ("/covenant.v1.EvidenceService/ReleaseProofs", JOIN),
     ("/covenant.v1.InventoryService/ListCommits", JOIN),
     ("/covenant.v1.InventoryService/ReportInventory", JOIN),
     ("/covenant.v1.InventoryService/ListUnfinished", JOIN),

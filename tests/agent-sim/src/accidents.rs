@@ -3,13 +3,15 @@
 //! Whenever a database lacks a branch that was committed, the loss is listed, it is a hazard, or the log became SUSPECT.
 //! An agent that was refused does not count, because the operator here accepts every copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use covenant_agent::BranchId;
-use covenant_rules::Xid;
+use covenant_losses::LossRecord;
+use covenant_rules::{Lineage, Xid};
 
 use crate::database::{Database, State};
+use crate::excuses::Excuse;
 use crate::moves::Fault;
 use crate::world::{Checked, DEADLINE_MS, Phase, Process, World, name};
 
@@ -21,6 +23,10 @@ pub(crate) struct Accidents {
     /// The database that knows that the log was put back, until its agent has said Hello.
     pub(crate) informed: Option<usize>,
     pub(crate) was_put_back: bool,
+    was_restored: bool,
+    /// The branches that have been committed ever since the log was lost.
+    witnesses: Vec<BranchId>,
+    pub(crate) excuses: BTreeSet<Excuse>,
     /// Whether a lost branch may go unnoticed, because its outcome has expired.
     excused: BTreeMap<BranchId, bool>,
 }
@@ -28,7 +34,10 @@ pub(crate) struct Accidents {
 impl World {
     pub(crate) fn take_copies(&mut self) {
         for (database, copies) in self.databases.iter().zip(&mut self.accidents.0.copies) {
-            if copies.last() != Some(database) {
+            if copies
+                .last()
+                .is_none_or(|last| last != database || last.rows.0 != database.rows.0)
+            {
                 copies.push(database.clone());
             }
         }
@@ -37,12 +46,15 @@ impl World {
     pub(crate) fn possible_accidents(&self) -> Vec<Fault> {
         let (mut faults, server) = (Vec::new(), &self.servers[0]);
         for (at, database) in self.databases.iter().enumerate() {
+            let is_unlocked = database.prepared().is_empty();
             for copy in 0..self.accidents.0.copies[at].len().saturating_sub(1) {
                 faults.extend([Fault::Replica(at, copy), Fault::Dump(at, copy)]);
+                // The locks of a prepared branch would keep the dump waiting.
+                faults.extend(is_unlocked.then_some(Fault::QuietDump(at, copy)));
             }
             // A copy that lacks nothing that a database has stored cannot be detected.
-            let position = database.positions.get(&server.machine.lineage());
-            let ends = server.first_end..position.map_or(0, |position| *position as usize);
+            let position = database.row(server.machine.lineage()).map(|row| row.position);
+            let ends = server.first_end..position.map_or(0, |position| position as usize);
             faults.extend(
                 ends.filter(|_| !self.has_forgotten)
                     .map(|end| Fault::PutBack(at, end)),
@@ -58,21 +70,54 @@ impl World {
     pub(crate) fn end_sessions(&mut self, is_hit: impl Fn(&Process) -> bool) -> Checked {
         for agent in 0..self.agents.len() {
             if is_hit(&self.agents[agent]) {
-                self.calls.retain(|_, caller| !caller.is_agent(agent));
-                if self.agents[agent].is_connected {
-                    self.disconnect(agent)?;
-                }
-                self.agents[agent].forget_session();
+                self.end_session(agent)?;
+                self.agents[agent].is_refused = false;
             }
         }
         Ok(())
     }
 
-    pub(crate) fn restore_database(&mut self, at: usize, copy: usize, keeps_prepared: bool) -> Checked {
-        let copies = &mut self.accidents.0.copies[at];
-        self.databases[at].go_back_to(&copies[copy], keeps_prepared);
-        copies.truncate(copy);
-        self.end_sessions(|process| process.database == at)
+    pub(crate) fn end_session(&mut self, agent: usize) -> Checked {
+        self.calls.retain(|_, caller| !caller.is_agent(agent));
+        if self.agents[agent].is_connected {
+            self.disconnect(agent)?;
+        }
+        self.agents[agent].forget_session();
+        Ok(())
+    }
+
+    pub(crate) fn restore_database(&mut self, at: usize, copy: usize, keeps_prepared: bool) {
+        // Until a database has met the new log, this is still the same accident.
+        if self.was_replaced
+            && self.databases[at]
+                .row(self.servers[0].machine.lineage())
+                .is_some()
+        {
+            self.note(Excuse::SecondAccident);
+        }
+        let accidents = &mut self.accidents.0;
+        self.databases[at].go_back_to(&accidents.copies[at][copy], keeps_prepared);
+        accidents.copies[at].truncate(copy);
+        accidents.was_restored = true;
+        let committed = self.committed_branches();
+        self.accidents.0.witnesses.retain(|id| committed.contains(id));
+    }
+
+    pub(crate) fn load_quietly(&mut self, at: usize, copy: usize) {
+        let row = self.databases[at].row(self.servers[0].machine.lineage());
+        if row.map_or(0, |row| row.position) < self.operator.0.settled_at[at] {
+            self.note(Excuse::LostCorrection);
+        }
+        self.note(Excuse::QuietDump);
+        self.restore_database(at, copy, false);
+    }
+
+    pub(crate) fn note_lost_log(&mut self) {
+        if self.was_replaced {
+            self.note(Excuse::SecondAccident);
+        }
+        (self.has_forgotten, self.was_replaced) = (true, true);
+        self.accidents.0.witnesses = self.committed_branches();
     }
 
     /// Starts the coordinator on a plain copy of its directory. The database `informed` has stored a later position.
@@ -91,12 +136,18 @@ impl World {
         {
             application.phase = Phase::Gone;
         }
-        (self.has_forgotten, self.was_replaced) = (true, true);
+        self.note_lost_log();
+        self.note(Excuse::PlainCopy);
         (self.accidents.0.informed, self.accidents.0.was_put_back) = (Some(informed), true);
         // The coordinator cannot wait for an agent that its copy has never heard of.
         match self.servers[0].machine.participant(&name(informed)) {
             Some(_) => Ok(()),
-            None => self.connect(self.current_agent(informed)),
+            None => {
+                while self.accidents.0.informed.is_some() {
+                    self.join(self.current_agent(informed), usize::MAX)?;
+                }
+                Ok(())
+            }
         }
     }
 
@@ -140,30 +191,131 @@ impl World {
             self.see("loss listed");
         } else if (self.has_expired || !is_retained) && losses.iter().any(|one| one.until.is_some()) {
             self.see("span of time listed");
-        } else if (is_retained || !self.was_replaced) && self.accidents.0.excused.get(id) != Some(&true) {
-            return Err("a database lacks a commit, and nobody is told");
+        } else {
+            let excuses = self.excuses_for(database, id, is_retained);
+            return self.excuse(&excuses, "a database lacks a commit, and nobody is told");
         }
         Ok(())
     }
 
-    /// Checks that only lost commits are listed, and that the key was used only once.
-    pub(crate) fn check_losses_and_keys(&self) -> Checked {
-        for (at, database) in self.databases.iter().enumerate() {
-            for id in database.those(|one| one.state == State::Committed && !one.was_disturbed) {
-                let mut listed = self.servers[0]
-                    .beside
-                    .0
-                    .losses
-                    .open_of(id.transaction_id.as_str());
-                if self.decided.contains(&id) && listed.any(|one| one.database == name(at).as_str()) {
-                    return Err("an intact commit is listed as lost");
+    fn excuses_for(&mut self, at: usize, id: &BranchId, is_retained: bool) -> Vec<Excuse> {
+        let mut excuses = Vec::from_iter(
+            self.databases[at].branches[id]
+                .was_settled
+                .then_some(Excuse::LostCorrection),
+        );
+        // Neither of these leads to the check of A12.
+        let is_unchecked = !is_retained
+            && (self.databases[at].branches[id].was_settled
+                || self.accidents.0.excuses.contains(&Excuse::QuietDump));
+        excuses.extend(
+            (is_unchecked || self.accidents.0.excused.get(id) == Some(&true)).then_some(Excuse::Expired),
+        );
+        if is_retained || !self.was_replaced {
+            return excuses;
+        }
+        excuses.extend([
+            Excuse::PlainCopy,
+            Excuse::OlderAgent,
+            Excuse::SecondAccident,
+            Excuse::Expired,
+        ]);
+        let mut partners = self.databases[at]
+            .rows
+            .0
+            .get(&id.log)
+            .into_iter()
+            .flat_map(|rows| rows.partners.values());
+        let own = if !self
+            .accidents
+            .0
+            .witnesses
+            .iter()
+            .any(|one| one.transaction_id == id.transaction_id)
+        {
+            Excuse::NoWitness
+        } else if self.databases[at].row(id.log).is_none()
+            && self.is_recovered(id.log)
+            && !self.has_partners(1 - at, id.log)
+        {
+            Excuse::NoMarks
+        } else if partners.any(|one| id.created <= one.created) {
+            Excuse::SlowTransaction
+        } else {
+            return excuses;
+        };
+        self.note(own);
+        vec![own]
+    }
+
+    fn is_recovered(&self, log: Lineage) -> bool {
+        self.setup.settles || self.servers[0].former().contains(&log)
+    }
+
+    fn has_partners(&self, at: usize, log: Lineage) -> bool {
+        self.databases[at]
+            .rows
+            .0
+            .get(&log)
+            .is_some_and(|rows| !rows.partners.is_empty())
+    }
+
+    fn committed_branches(&self) -> Vec<BranchId> {
+        self.databases
+            .iter()
+            .flat_map(|one| one.those(|one| one.state == State::Committed))
+            .collect()
+    }
+
+    /// Checks the claim that this database has lost its part of a transaction.
+    pub(crate) fn check_fact(&self, database: usize, id: &str) -> Checked {
+        let hit = self.databases[database].those(|one| one.was_disturbed || one.state == State::RolledBack);
+        let is_lost = hit
+            .iter()
+            .any(|one| one.transaction_id.as_str() == id && self.decided.contains(one));
+        is_lost.then_some(()).ok_or("an intact commit is said to be lost")
+    }
+
+    /// Checks a change of a coordinator's list, and makes it.
+    pub(crate) fn list(&mut self, server: usize, record: LossRecord) -> Checked {
+        if let Some(loss) = record
+            .loss
+            .as_ref()
+            .filter(|_| !record.settled && !record.withdrawn)
+        {
+            let is_touched = |one: &Database| !one.those(|one| one.was_disturbed || one.is_manual).is_empty();
+            match (0..2).find(|at| name(*at).as_str() == loss.database) {
+                _ if server != 0 => return Err("a coordinator that only shares the databases lists a loss"),
+                None if !self.was_replaced => return Err("an intact log is listed as replaced"),
+                None => self.see("replaced log listed"),
+                Some(at) if loss.until.is_none() => self.check_fact(at, &loss.id)?,
+                Some(_) if self.accidents.0.was_restored || self.databases.iter().any(is_touched) => {
+                    self.see("doubt listed")
+                }
+                Some(_) => {
+                    let excuses = [
+                        Excuse::SlowAgent,
+                        Excuse::OlderAgent,
+                        Excuse::Expired,
+                        Excuse::PlainCopy,
+                    ];
+                    self.excuse(&excuses, "an intact database is doubted")?;
                 }
             }
         }
+        self.servers[server].change_loss(record);
+        Ok(())
+    }
+
+    /// Checks that the key was used only once.
+    pub(crate) fn check_keys(&mut self) -> Checked {
         let keyed = self.applications.iter().filter(|one| one.has_key);
         let uses = keyed.filter(|one| self.decided.contains(&one.named[0])).count();
         match uses > 1 && !self.has_forgotten {
-            true => Err("two transactions have committed with one key"),
+            true => self.excuse(
+                &[Excuse::QuietDump],
+                "two transactions have committed with one key",
+            ),
             false => Ok(()),
         }
     }
@@ -173,21 +325,19 @@ impl World {
         let mut keyed = self.applications.iter().filter(|one| one.has_key);
         let is_gone = |id| {
             let branch = self.databases[0].branches.get(id);
-            branch.is_none_or(|one| matches!(one.state, State::Lost | State::RolledBack) && !one.is_manual)
+            branch.is_none_or(|one| {
+                matches!(one.state, State::Lost | State::RolledBack) && !one.is_manual && !one.is_corrected
+            })
         };
-        self.setup.has_accidents && keyed.all(|one| is_gone(&one.named[0]))
+        self.setup.has_accidents
+            && self.operator.0.command.is_none()
+            && keyed.all(|one| is_gone(&one.named[0]))
     }
 
-    /// Stores what a sweep stores: the session's position and low-water mark.
-    pub(crate) fn store_progress(&mut self, agent: usize) {
-        let process = &self.agents[agent];
-        if self.setup.has_accidents && process.is_connected {
-            let machine = &self.servers[process.server].machine;
-            let (database, log) = (&mut self.databases[process.database], machine.lineage());
-            let position = database.positions.entry(log).or_default();
-            *position = machine.position().max(*position);
-            let marks = database.marks.entry(log).or_default();
-            marks.low_water = marks.low_water.max(process.low_water);
-        }
+    pub(crate) fn is_key_prepared(&self) -> bool {
+        let prepared = self.databases[0].prepared();
+        self.applications
+            .iter()
+            .any(|one| one.has_key && prepared.contains(&one.named[0]))
     }
 }

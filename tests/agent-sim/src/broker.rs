@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use covenant_agent::scan::{self, Instruction, Listed, Question};
 use covenant_agent::{BranchId, Undecided, Verdict};
+use covenant_losses::Scan;
 use covenant_rules::coordinator::{Event, ResourceDecided, ResourceEvent, View};
-use covenant_rules::{AbortReason, Decision, Heuristic, Name, Record};
+use covenant_rules::{AbortReason, Decision, Heuristic, Name, Noted, Record, UnixMillis};
 
 use crate::world::{Caller, Checked, IDS_PER_CALLER, Plant, World};
 
@@ -26,6 +27,7 @@ pub(crate) struct Kept {
 struct Replica {
     /// What recover() returned, and the coordinator has not heard yet.
     listing: Option<Vec<Listed>>,
+    listed_at: Noted<UnixMillis>,
     instructions: VecDeque<(BranchId, Instruction)>,
     /// The heuristic codes that the broker has answered with.
     heard: BTreeMap<BranchId, Heuristic>,
@@ -52,7 +54,13 @@ pub(crate) fn name() -> Name {
 }
 
 impl Broker {
-    fn listed(&self) -> impl Iterator<Item = &BranchId> {
+    pub(crate) fn prepared(&self) -> impl Iterator<Item = &BranchId> {
+        self.branches
+            .iter()
+            .filter_map(|(id, one)| one.ended.is_none().then_some(id))
+    }
+
+    pub(crate) fn listed(&self) -> impl Iterator<Item = &BranchId> {
         let is_listed = |one: &Kept| one.ended.is_none() || (one.is_manual && !one.is_forgotten);
         self.branches
             .iter()
@@ -61,7 +69,6 @@ impl Broker {
 
     /// The next step of each replica that is in a scan or, with `may_begin`, could begin one.
     pub(crate) fn steps(&self, may_begin: bool) -> impl Iterator<Item = Step> {
-        let may_begin = may_begin && self.listed().next().is_some();
         self.replicas
             .iter()
             .enumerate()
@@ -92,6 +99,7 @@ impl World {
                     .listed()
                     .map(|id| (id.clone(), heard.get(id).copied()));
                 self.broker.replicas[at].listing = Some(listed.collect());
+                self.broker.replicas[at].listed_at.0 = self.now;
             }
             Step::Ask(at) => self.ask(at)?,
             Step::Act(at) => match self.broker.replicas[at].instructions.pop_front() {
@@ -113,8 +121,22 @@ impl World {
     fn ask(&mut self, at: usize) -> Checked {
         let listed = self.broker.replicas[at].listing.take().unwrap_or_default();
         self.coordinate_resource(ResourceEvent::Register(name()))?;
+        let began = if self.has(Plant::TrustLateScan) {
+            self.now
+        } else {
+            self.broker.replicas[at].listed_at.0
+        };
+        let mut scan = Scan {
+            after: Some(began),
+            ..Scan::default()
+        };
+        for (id, _) in &listed {
+            let shown = scan.branches.push_mut(Default::default());
+            (shown.xa_id, shown.transaction_id) = (id.number.to_string(), id.transaction_id.to_string());
+        }
         let server = &mut self.servers[0];
         let (beside, times) = (&mut server.beside.0, (self.now, self.now - server.started));
+        beside.rules.scans.note(&name(), scan, times);
         let seen = (&mut beside.seen, &beside.abandoned);
         let questions = scan::questions((&server.machine, &name()), seen, &listed, times);
         for (one, question) in listed.into_iter().zip(questions) {

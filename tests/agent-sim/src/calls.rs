@@ -2,12 +2,14 @@
 //! sees them (A9, A13, A14, A16).
 
 use covenant_agent::{BranchId, Event, Leftover, xa};
+use covenant_losses::KeyRefusal;
 use covenant_rules::coordinator::{self, Execute, Order};
 use covenant_rules::{
-    AbortReason, Fingerprint, Operator, OutcomeKind, Presumption, Trace, TransactionId, UnixMillis, Wait,
+    AbortReason, Fingerprint, Operator, OutcomeKind, Presumption, Trace, TransactionId, UnixMillis, Wait, Xid,
 };
 
 use crate::broker;
+use crate::database::State;
 use crate::world::{Caller, Checked, IDS_PER_CALLER, Phase, Plant, UNREAD, World, name};
 
 impl World {
@@ -39,8 +41,21 @@ impl World {
         let is_new = |view: coordinator::View| view.outcome == OutcomeKind::NotFound;
         if application.has_key && self.servers[0].view(self.now, first).is_some_and(is_new) {
             let server = &mut self.servers[0];
-            let beside = &mut server.beside.0;
-            let claimed = beside.claims.claim(&server.machine, &beside.losses, &execute);
+            let visible = server.beside.0.visible.clone();
+            let claimed = server.rule(self.now, |rules, facts| {
+                rules.claim(facts, &execute, |xid, _| visible.contains(&xid))
+            });
+            match &claimed {
+                Err((KeyRefusal::Unconfirmed, _)) => {
+                    self.see("key unconfirmed after an early answer");
+                    return self
+                        .calls
+                        .remove(&request)
+                        .map_or(Ok(()), |caller| self.answer(caller, None));
+                }
+                Err((KeyRefusal::Lost, key)) => self.check_fact(0, &key.earlier)?,
+                _ => {}
+            }
             if claimed.is_err() && !self.has(Plant::AcceptLostKey) {
                 self.see("lost key refused");
                 self.calls.remove(&request);
@@ -57,6 +72,24 @@ impl World {
                 known,
             },
         )
+    }
+
+    /// The attempt of this application, if it has the key and could now get an early answer (A24).
+    pub(crate) fn visible_attempt(&self, at: usize) -> Option<Xid> {
+        let application =
+            Some(&self.applications[at]).filter(|one| one.has_key && self.decided.contains(&one.named[0]))?;
+        let mut branches = self.databases.iter().zip(&application.named);
+        let is_visible = branches.all(|(database, id)| database.branches[id].state == State::Committed);
+        let xid = self.servers[0]
+            .machine
+            .attempt_of(&application.named[0].transaction_id);
+        xid.filter(|_| is_visible && self.agents[self.current_agent(0)].is_connected)
+    }
+
+    pub(crate) fn answer_early(&mut self, at: usize) {
+        let xid = self.visible_attempt(at);
+        self.servers[0].beside.0.visible.extend(xid);
+        self.applications[at].has_key = false;
     }
 
     pub(crate) fn may_fence(&self, agent: usize, branch: &BranchId) -> bool {

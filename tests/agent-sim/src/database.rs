@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use covenant_agent::progress::{Coverage, Partners, Row};
 use covenant_agent::{BranchId, Marks};
-use covenant_rules::{Decision, Lineage, Lsn, Noted};
+use covenant_rules::{Decision, Incarnation, Lineage, Lsn, Noted, UnixMillis};
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum State {
@@ -26,6 +27,21 @@ pub(crate) struct Branch {
     pub(crate) is_manual: bool,
     /// Whether the database has ever hidden it, lost it, or taken back its end.
     pub(crate) was_disturbed: bool,
+    /// Whether this copy has what an operator did about its loss.
+    pub(crate) is_corrected: bool,
+    pub(crate) was_settled: bool,
+}
+
+/// What the table of marks has for one log, besides the two marks.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Rows {
+    pub(crate) incarnation: Option<Incarnation>,
+    pub(crate) position: Lsn,
+    pub(crate) stored: Option<UnixMillis>,
+    pub(crate) coverage: Coverage,
+    pub(crate) partners: Partners,
+    /// What `stored` was when the log was closed.
+    pub(crate) closed_at: Option<Option<UnixMillis>>,
 }
 
 /// Only branches that were prepared are here.
@@ -33,8 +49,7 @@ pub(crate) struct Branch {
 pub(crate) struct Database {
     pub(crate) branches: BTreeMap<BranchId, Branch>,
     pub(crate) marks: BTreeMap<Lineage, Marks>,
-    /// The highest position of each log that an agent has stored.
-    pub(crate) positions: BTreeMap<Lineage, Lsn>,
+    pub(crate) rows: Noted<BTreeMap<Lineage, Rows>>,
     /// The last start of the agent, for each installation.
     pub(crate) incarnations: [u64; 2],
     /// The stamp of the last hold. A failover takes it back.
@@ -42,6 +57,19 @@ pub(crate) struct Database {
 }
 
 impl Database {
+    pub(crate) fn marks_of(&self, log: Lineage) -> Marks {
+        self.marks.get(&log).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn row(&self, log: Lineage) -> Option<Row> {
+        let rows = self.rows.0.get(&log)?;
+        Some(Row {
+            incarnation: rows.incarnation?,
+            position: rows.position,
+            marks: self.marks_of(log),
+        })
+    }
+
     pub(crate) fn prepare(&mut self, id: BranchId) {
         let branch = Branch {
             state: State::Prepared,
@@ -49,6 +77,8 @@ impl Database {
             was_committed: false,
             is_manual: false,
             was_disturbed: false,
+            is_corrected: false,
+            was_settled: false,
         };
         self.branches.insert(id, branch);
     }
@@ -83,10 +113,11 @@ impl Database {
                 Some(old) if keeps_prepared || old.state == State::Committed => (old.state, old.has_proof),
                 _ => (State::Lost, false),
             };
+            branch.is_corrected = copy.branches.get(id).is_some_and(|old| old.is_corrected);
             branch.was_disturbed |= state != branch.state;
             (branch.state, branch.has_proof) = (state, has_proof);
         }
-        (self.marks, self.positions) = (copy.marks.clone(), copy.positions.clone());
+        (self.marks, self.rows) = (copy.marks.clone(), copy.rows.clone());
         self.stamp.0 = copy.stamp.0;
     }
 

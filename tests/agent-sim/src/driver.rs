@@ -2,10 +2,10 @@
 
 use covenant_agent::{Answer, BranchId, Effect, Event, Request, Task, Undecided, Verdict, xa};
 use covenant_rules::coordinator::{self, JoinRefusal, Reply, View};
-use covenant_rules::{Decision, Lineage, Lsn, Outcome, OutcomeKind, Record, ToCoordinator, ToParticipant};
+use covenant_rules::{Decision, Lsn, Outcome, OutcomeKind, Record, ToCoordinator, ToParticipant};
 
 use crate::database::State;
-use crate::world::{Caller, Checked, IDS_PER_CALLER, Phase, Plant, World, name};
+use crate::world::{Caller, Checked, IDS_PER_CALLER, Phase, Plant, World, lineage, name};
 
 /// The branches that a COMMIT record names in one database.
 fn list_of(commit: &Outcome, database: usize) -> Option<Vec<BranchId>> {
@@ -66,6 +66,13 @@ impl World {
         Ok(())
     }
 
+    pub(crate) fn force_losses(&mut self, server: usize) -> Checked {
+        while !self.servers[server].are_losses_durable() {
+            self.force(server)?;
+        }
+        Ok(())
+    }
+
     /// Makes the next record durable, without telling the machine.
     pub(crate) fn write_to_disk(&mut self, server: usize) -> Checked {
         let disk = &mut self.servers[server];
@@ -120,15 +127,10 @@ impl World {
                     self.servers[server]
                         .beside
                         .0
+                        .rules
                         .lost_tail
                         .note_welcome(&name(process.database));
                     process.inbox.push_back(Event::Welcome { log, former });
-                    if self.setup.has_accidents {
-                        let stored = self.databases[process.database].marks.get(&log);
-                        process
-                            .inbox
-                            .extend(stored.map(|marks| Event::LowWater(marks.low_water)));
-                    }
                 }
                 coordinator::Effect::RefuseJoin(session, JoinRefusal::RolledBack) => {
                     self.refuse(self.agent_of(session).ok_or("an unknown session was refused")?)?;
@@ -247,10 +249,15 @@ impl World {
 
     pub(crate) fn act(&mut self, agent: usize, mut event: Event) -> Checked {
         if let (Event::Welcome { former, .. }, true) = (&mut event, self.has(Plant::IgnoreLineage)) {
-            former.push(Lineage(1));
+            former.push(lineage(1));
         }
         let trusts_abort = self.has(Plant::TrustAbort) && matches!(event, Event::Abort(_));
-        for effect in self.agents[agent].machine.step(event) {
+        let process = &mut self.agents[agent];
+        let (effects, proven) = (process.machine.step(event), process.machine.take_proven());
+        if let Some(session) = &mut process.session.0 {
+            session.progress.note_proven(proven);
+        }
+        for effect in effects {
             match effect {
                 Effect::Send(message) => {
                     self.check_message(agent, &message)?;
@@ -291,7 +298,8 @@ impl World {
             self.check_loss(database, &named)
         } else if named
             .iter()
-            .all(|id| self.databases[database].branches[id].was_committed)
+            .map(|id| &self.databases[database].branches[id])
+            .all(|one| one.was_committed || one.was_settled)
         {
             Ok(())
         } else {
@@ -310,6 +318,9 @@ impl World {
 
     /// Lets a request reach the database or the coordinator.
     pub(crate) fn perform(&mut self, agent: usize, task: Task, is_answered: bool) -> Checked {
+        if !self.prepare_request(agent, &task)? {
+            return Ok(());
+        }
         let request = self.agents[agent]
             .requests
             .remove(&task)
@@ -326,7 +337,6 @@ impl World {
     }
 
     fn scan(&mut self, agent: usize, now: u64) -> Answer {
-        self.store_progress(agent);
         let uptime = if self.has(Plant::WallClockOnly) {
             0
         } else {
@@ -348,7 +358,7 @@ impl World {
         let (at, plant, is_current) = (
             self.agents[agent].database,
             self.setup.plant,
-            self.is_current(agent),
+            self.is_current(agent) || self.setup.has_accidents,
         );
         let database = &mut self.databases[at];
         let among = |mut asked: Vec<BranchId>, all: Vec<BranchId>| {

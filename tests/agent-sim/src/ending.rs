@@ -2,8 +2,8 @@
 
 use std::ops::Bound;
 
-use covenant_agent::{BranchId, Finding};
-use covenant_rules::{Heuristic, Record};
+use covenant_agent::{BranchId, Finding, Undecided};
+use covenant_losses::{Loss, hazards};
 
 use crate::broker::Step;
 use crate::database::{Branch, State};
@@ -18,7 +18,9 @@ impl World {
     /// The applications and the replaced agents die. The databases restart, and the current agents must do the rest.
     pub(crate) fn end(mut self) -> Checked<Self> {
         for agent in 0..self.agents.len() {
-            if !self.is_current(agent) && self.agents[agent].is_connected {
+            if !self.is_current(agent) && self.setup.has_accidents {
+                self.end_session(agent)?;
+            } else if !self.is_current(agent) && self.agents[agent].is_connected {
                 self.disconnect(agent)?;
             }
         }
@@ -48,7 +50,7 @@ impl World {
                 self.check_ending(at, id, branch)?;
             }
         }
-        self.check_losses_and_keys()?;
+        self.check_keys()?;
         Ok(self)
     }
 
@@ -73,6 +75,7 @@ impl World {
             // While its deadline lies ahead, R5 refuses a lookup, and no scan withdraws a finding.
             Some(Finding::Stuck) if id.created > self.now => {}
             Some(Finding::Stuck) => return Err("a branch is stuck in a healthy database"),
+            Some(Finding::Undecided(Undecided::Forgotten)) if self.setup.settles => {}
             Some(_) if !self.has_forgotten => {
                 return Err("a branch needs an operator, although no log forgot anything");
             }
@@ -81,30 +84,26 @@ impl World {
             None => {}
         }
         let server = &self.servers[0];
-        let hazards = Vec::from_iter(server.log.iter().filter_map(|record| match record {
-            Record::Heuristic {
-                xid,
-                participant,
-                what: Heuristic::Hazard,
-                ..
-            } if *participant == name(database) => server.commit_of(*xid),
-            _ => None,
-        }));
-        let is_own = |one: &covenant_losses::Loss| one.database == name(database).as_str();
-        let is_held = !hazards.is_empty() || server.beside.0.losses.open_from(Bound::Unbounded).any(is_own);
-        let is_reported = hazards
-            .iter()
-            .any(|commit| commit.transaction_id == id.transaction_id);
+        let is_own = |one: &Loss| one.database == name(database).as_str();
+        let hazards = Vec::from_iter(hazards(&server.machine).map(|(_, loss)| loss).filter(is_own));
+        let has_loss = server.beside.0.losses.open_from(Bound::Unbounded).any(is_own);
+        let is_held =
+            server.machine.attempt_of(&id.transaction_id).is_some() || !hazards.is_empty() || has_loss;
+        let is_reported = hazards.iter().any(|one| one.id == id.transaction_id.as_str());
         match (branch.state, self.decided.contains(id)) {
             (State::Prepared, _) if finding.is_none() => Err("a branch stays prepared, and is not shown"),
             (State::Committed, false) if finding.is_none() => Err("a manual commit is not reported"),
+            (State::Lost | State::RolledBack, true) if branch.is_corrected => Ok(()),
+            (State::RolledBack, true) if branch.was_settled && !is_reported => self.check_lost(database, id),
             (State::Lost, true) if !is_reported => self.check_lost(database, id),
             // A log that lost the COMMIT cannot miss its branch.
             (State::RolledBack, true) if !is_reported && !self.has_forgotten => {
                 Err("a manual rollback is not reported")
             }
             // A hazard or a loss holds back the low-water mark, and a former log sends none.
-            (State::Committed, true) if branch.has_proof && !is_held && !self.has_forgotten => {
+            (State::Committed, true)
+                if branch.has_proof && finding.is_none() && !is_held && !self.has_forgotten =>
+            {
                 Err("a proof is never deleted")
             }
             (State::Committed, true) if branch.was_disturbed => {

@@ -1,209 +1,232 @@
-//! Begins an agent's session with the real inventory, and refuses or admits it by the real rules (A12, A13, A15, A19).
-//!
-//! Nothing else happens during one inventory. Its races with other sessions are left to the tests with real servers.
+//! Runs the real rules of a join on both sides, and checks whom they admit (A12, A13, A15, A19, A23).
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use covenant_agent::inventory::{Commit, Found, Inventory, Page, Report, Sources};
-use covenant_agent::{BranchId, Marks, Overdue, xa};
-use covenant_losses::{Missing, attempts_to_compare, known_since, listed_operation};
-use covenant_rules::coordinator::{self, Order};
-use covenant_rules::{AbortReason, Control, Decision, Floor, Hello, Incarnation, Lineage, Seen, Xid};
+use covenant_agent::joining::{Joining, Log};
+use covenant_agent::progress::Stop;
+use covenant_agent::{BranchId, Event, Overdue, inventory};
+use covenant_losses::{Evidence, Missing, Remains, Remembered, Report};
+use covenant_rules::{AbortReason, Decision, Floor, Hello, Lineage, Lsn, Xid, coordinator};
 
 use crate::database::State;
+use crate::excuses::Excuse;
+use crate::session::Session;
+use crate::sources::{Answers, Ended, Servers};
 use crate::world::{Checked, Plant, World, identity, name};
 
-/// So small that most inventories need several pages.
-const PAGE: usize = 2;
+/// So few that a crash can come between the records of one inventory.
+const MAX_WRITTEN: usize = 2;
 
-/// What one agent can ask during an inventory.
-struct Servers<'a> {
-    world: &'a mut World,
-    server: usize,
-    database: usize,
-}
-
-impl Servers<'_> {
-    fn marks(&self, log: Lineage) -> Option<Marks> {
-        self.world.databases[self.database].marks.get(&log).copied()
-    }
-}
-
-impl Sources<&'static str> for Servers<'_> {
-    async fn low_water(&mut self, log: Lineage) -> Checked<Option<Floor>> {
-        Ok(self.marks(log).map(|marks| marks.low_water))
-    }
-
-    async fn prepared(&mut self, branches: &[BranchId]) -> Checked<Vec<Option<bool>>> {
-        let prepared = self.world.databases[self.database].prepared();
-        Ok(branches
-            .iter()
-            .map(|id| prepared.contains(id).then_some(true))
-            .collect())
-    }
-
-    async fn commit(&mut self, branch: &BranchId) -> Checked {
-        self.world.finish(self.database, branch, Decision::Commit)
-    }
-
-    async fn proofs(&mut self, log: Lineage, branches: &[BranchId]) -> Checked<(Vec<bool>, Marks)> {
-        let proofs = self.world.databases[self.database].proofs();
-        let found = branches.iter().map(|id| proofs.contains(id));
-        Ok((found.collect(), self.marks(log).unwrap_or_default()))
-    }
-
-    async fn has_any_proof(&mut self, log: Lineage) -> Checked<bool> {
-        let proofs = self.world.databases[self.database].proofs();
-        Ok(proofs.iter().any(|id| id.log == log))
-    }
-
-    async fn commits(
-        &mut self,
-        log: Lineage,
-        mark: Option<Floor>,
-        after: Option<Xid>,
-    ) -> Checked<Option<Page>> {
-        let (server, name) = (&self.world.servers[self.server], name(self.database));
-        if !self.world.setup.lists_commits || self.world.has(Plant::NewestOnly) {
-            return Ok(None);
-        }
-        let mark = mark.unwrap_or_default();
-        let archived = server.archive.keys().copied();
-        let archived = archived.filter(|xid| xid.lineage == log && !xid.is_below(mark) && Some(*xid) > after);
-        let holder = (&name, identity(self.database));
-        let page = attempts_to_compare(&server.machine, holder, (log, mark, after), archived, PAGE);
-        let commit = |xid: &Xid| {
-            let view = server.committed(*xid)?;
-            Some(Commit {
-                xid: *xid,
-                branches: xa::read_list(view.transaction_id.as_str(), listed_operation(&view, &name)?)?,
-                is_settled: false,
-            })
-        };
-        Ok(Some(Page {
-            commits: page.iter().filter_map(commit).collect(),
-            next: page.get(PAGE - 1).copied(),
-        }))
-    }
-
-    async fn committed_branches(&mut self, xid: Xid) -> Checked<Option<Vec<BranchId>>> {
-        let read = |view: coordinator::View| {
-            let operation = view.branches[self.database].operation.0.as_deref()?;
-            xa::read_list(view.transaction_id.as_str(), operation)
-        };
-        Ok(self.world.servers[self.server].committed(xid).and_then(read))
-    }
-
-    async fn report(&mut self, report: Report) -> Checked<Option<bool>> {
-        let (world, at, name) = (&mut *self.world, self.server, name(self.database));
-        if !world.setup.lists_commits {
-            return Ok(None);
-        }
-        let server = &world.servers[at];
-        let missing = |xid: &Xid| Missing::of(&server.committed(*xid)?, &name);
-        let missing = Vec::from_iter(report.missing.iter().filter_map(missing));
-        let second = |one: &Missing| server.beside.0.claims.second(&server.machine, &name, &one.loss);
-        let seconds = Vec::from_iter(missing.iter().filter_map(second));
-        let oldest = server
-            .archive
-            .keys()
-            .find(|xid| xid.lineage == server.machine.lineage());
-        let since = known_since(
-            &server.machine,
-            report.low_water,
-            oldest.copied(),
-            world.has_expired,
-        );
-        let inventory = covenant_losses::Inventory::new(
-            &server.machine,
-            (name, identity(self.database)),
-            (report.low_water, 0, since),
-            (missing, None),
-            report.lacks_newest && !world.has(Plant::IgnoreNewest),
-        );
-        let (changes, is_old_copy) = server.beside.0.losses.plan(&inventory);
-        for id in seconds {
-            if !world.has(Plant::KeepSecondClaim) {
-                world.see("second claim aborted");
-                world.abort(at, id, None, AbortReason::Operator)?;
-            }
-        }
-        for record in changes {
-            world.force_all(at)?;
-            world.servers[at].change_loss(record);
-        }
-        Ok(Some(is_old_copy))
-    }
+/// A join that has paused.
+#[derive(Clone, Debug)]
+pub(crate) struct Join {
+    log: Log,
+    /// What the agent remembered when it began.
+    memory: Joining,
+    answers: Answers,
 }
 
 impl World {
-    pub(crate) fn connect(&mut self, agent: usize) -> Checked {
-        let (server, database) = (self.agents[agent].server, self.agents[agent].database);
-        self.servers[server].note_agent(&name(database));
-        let machine = &self.servers[server].machine;
-        let (log, acknowledged) = (machine.lineage(), machine.last_acknowledged(&name(database)));
-        let marks = self.databases[database]
-            .marks
-            .get(&log)
-            .copied()
-            .unwrap_or_default();
-        let inventory = Inventory {
-            log,
-            former: &self.servers[server].former(),
-            acknowledged,
-            low_water: marks.low_water,
+    fn begin_join(&mut self, agent: usize) -> Checked<Join> {
+        if self.setup.has_accidents {
+            self.end_session(agent)?;
+        }
+        let process = &self.agents[agent];
+        let (server, name) = (&mut self.servers[process.server], name(process.database));
+        server.note_agent(&name);
+        let log = Log {
+            lineage: server.machine.lineage(),
+            former: server.former(),
+            // In the other runs, a second agent has asked just before the first one joined.
+            is_joined: self.setup.has_accidents
+                && server.machine.is_joined(&name, identity(process.database)),
+            acknowledged: server.machine.last_acknowledged(&name),
         };
+        Ok(Join {
+            log,
+            memory: process.memory.0.clone(),
+            answers: Vec::new(),
+        })
+    }
+
+    /// Takes at most so many steps of a join.
+    pub(crate) fn join(&mut self, agent: usize, steps: usize) -> Checked {
+        let paused = self.agents[agent].join.0.take();
+        let mut join = paused.map_or_else(|| self.begin_join(agent), Ok)?;
+        let (mut memory, name, log) = (
+            join.memory.clone(),
+            name(self.agents[agent].database),
+            join.log.lineage,
+        );
+        let pause_at = join.answers.len().saturating_add(steps);
         let mut servers = Servers {
             world: self,
-            server,
-            database,
+            agent,
+            log,
+            answers: &mut join.answers,
+            used: 0,
+            pause_at,
+            position: 0,
         };
-        let polled = pin!(inventory.take(&mut servers)).poll(&mut Context::from_waker(Waker::noop()));
-        let Poll::Ready(found) = polled else {
-            return Err("an inventory waits for nothing");
+        let polled =
+            pin!(memory.join(&name, &join.log, &mut servers)).poll(&mut Context::from_waker(Waker::noop()));
+        let process = &mut self.agents[agent];
+        process.memory.0 = memory;
+        match polled {
+            Poll::Pending => process.join.0 = Some(join),
+            Poll::Ready(Ok(progress)) => {
+                process.is_refused = false;
+                if self.setup.has_accidents {
+                    process.inbox.insert(
+                        process.inbox.len().min(1),
+                        Event::LowWater(progress.stored().low_water),
+                    );
+                    let (heard, stages) = Default::default();
+                    process.session.0 = Some(Session {
+                        log,
+                        progress,
+                        heard,
+                        stages,
+                    });
+                }
+                self.check_admission(agent, join.log.acknowledged)?;
+            }
+            Poll::Ready(Err(Ended::Broken(why))) => return Err(why),
+            Poll::Ready(Err(ended)) if self.setup.has_accidents => {
+                match ended {
+                    Ended::Stopped(Stop::TablesMissing) => process.is_refused = true,
+                    Ended::Stopped(Stop::Retired) => self.see("retired during a join"),
+                    _ => {}
+                }
+                self.end_session(agent)?;
+            }
+            Poll::Ready(Err(_)) => {}
+        }
+        Ok(())
+    }
+
+    pub(crate) fn take_inventory(
+        &mut self,
+        agent: usize,
+        given: &inventory::Report,
+        position: Lsn,
+    ) -> Checked<Option<bool>> {
+        let (at, database) = (self.agents[agent].server, self.agents[agent].database);
+        let lacks_newest = given.lacks_newest && !self.has(Plant::IgnoreNewest);
+        let (server, name) = (&mut self.servers[at], name(database));
+        let missing = |xid: &Xid| Missing::of(&server.committed(*xid)?, &name);
+        let report = Report {
+            identity: identity(database),
+            low_water: given.low_water,
+            position,
+            missing: given.missing.iter().filter_map(missing).collect(),
+            first_omitted: None,
+            lacks_newest,
         };
-        let found = found?;
-        if server == 0 {
+        let acknowledged = server.machine.last_acknowledged(&name);
+        server
+            .beside
+            .0
+            .losses
+            .expire(server.machine.durable_state().retained_since);
+        let changes = server.rule(self.now, |rules, facts| {
+            rules.inventory(facts, &name, &report, MAX_WRITTEN)
+        });
+        let changes = changes.ok_or("a database was taken for another site's")?;
+        for id in changes.aborts {
+            if !self.has(Plant::KeepSecondClaim) {
+                self.see("second claim aborted");
+                self.abort(at, id, None, AbortReason::Operator)?;
+            }
+        }
+        for record in changes.records {
+            self.check_not_undone(database, &record)?;
+            self.list(at, record)?;
+        }
+        if at == 0 {
             self.excuse_expired(database, acknowledged);
         }
-        let found = if self.has(Plant::AdmitOldCopy) {
-            Found::Accounted
-        } else {
-            found
-        };
+        Ok(changes.is_old_copy)
+    }
+
+    /// What the database remembers of other logs than `own`. The neighbour's agents know whose they are.
+    pub(crate) fn other_logs(&self, agent: usize, own: Lineage) -> Remembered {
+        let process = &self.agents[agent];
+        let (database, mut logs, mut evidence) = (&self.databases[process.database], Vec::new(), Vec::new());
+        for (log, rows) in database.rows.0.iter().filter(|(log, _)| **log != own) {
+            let of_log = |all: Vec<BranchId>| all.into_iter().filter(|id| id.log == *log).collect();
+            let marks = database.marks_of(*log);
+            let remains = Remains {
+                low_water: marks.low_water,
+                stored: rows.stored,
+                has_commits: marks.promised != Floor::default(),
+                proven: of_log(database.proofs()),
+                prepared: of_log(database.prepared()),
+            };
+            logs.push((*log, remains));
+            evidence.push(Evidence {
+                since: rows.coverage.since(marks.low_water),
+                partners: rows.partners.clone(),
+                is_closed: rows.closed_at == Some(rows.stored),
+                is_shared: process.server != 0,
+            });
+        }
+        let is_older = self.setup.has_older_agent && (process.server, process.database) == (0, 0);
+        (logs, (!is_older).then_some((own, evidence)))
+    }
+
+    pub(crate) fn compare_logs(&mut self, agent: usize, logs: Remembered, is_first: bool) -> Checked<bool> {
+        let (at, name) = (self.agents[agent].server, name(self.agents[agent].database));
+        let records = self.servers[at].rule(self.now, |rules, facts| {
+            rules.other_logs(facts, &name, logs, is_first)
+        });
+        let Some(records) = records else { return Ok(false) };
+        records.into_iter().try_for_each(|record| self.list(at, record))?;
+        Ok(true)
+    }
+
+    /// Returns whether the log that the agent has compared its database with has welcomed it.
+    pub(crate) fn hello(&mut self, agent: usize, mut hello: Hello) -> Checked<bool> {
         let process = &mut self.agents[agent];
         process.connection += 1;
         (process.is_connected, process.low_water) = (true, Floor::default());
-        let stored = self.databases[database].positions.get(&log);
-        let mut hello = Hello {
-            name: name(database),
-            lineage: identity(database),
-            incarnation: Incarnation {
-                counter: process.incarnation,
-                bits: 0,
-            },
-            connection: process.connection,
-            positions: vec![Seen {
-                lineage: log,
-                position: stored.copied().unwrap_or_default(),
-                promised: found.promised(marks.promised, acknowledged),
-            }],
-            supports_presumed_commit: false,
-        };
+        let (at, seen) = (process.server, hello.positions[0]);
+        if self.has(Plant::SettleAfterHello) {
+            let whole = Report {
+                identity: hello.lineage,
+                low_water: Floor::default(),
+                position: 0,
+                missing: Vec::new(),
+                first_omitted: None,
+                lacks_newest: false,
+            };
+            self.servers[at].rule(self.now, |rules, facts| {
+                rules.inventory(facts, &hello.name, &whole, usize::MAX)
+            });
+        }
         if !self.has(Plant::PresentEnd) {
-            let server = &self.servers[server];
-            server.beside.0.lost_tail.expose(&server.machine, &mut hello);
+            let server = &self.servers[at];
+            server
+                .beside
+                .0
+                .rules
+                .lost_tail
+                .expose(&server.machine, &mut hello);
         }
         let session = self.session(agent);
-        self.coordinate(server, coordinator::Event::Joined { session, hello })?;
-        self.check_admission(agent, acknowledged)?;
-        self.check_lost_tail(agent)
+        self.coordinate(at, coordinator::Event::Joined { session, hello })?;
+        self.check_lost_tail(agent)?;
+        Ok(self.agents[agent].is_connected && seen.lineage == self.servers[at].machine.lineage())
     }
 
     /// Only an operator may accept a copy that lacks the newest commit that its agent has acknowledged.
-    fn check_admission(&self, agent: usize, acknowledged: Option<Xid>) -> Checked {
+    fn check_admission(&mut self, agent: usize, acknowledged: Option<Xid>) -> Checked {
         let process = &self.agents[agent];
+        let still = self.servers[process.server]
+            .machine
+            .last_acknowledged(&name(process.database));
+        let acknowledged = acknowledged.filter(|xid| still == Some(*xid));
         let newest = acknowledged.and_then(|xid| self.servers[process.server].committed(xid));
         let mut lost = self.databases[process.database].those(|one| one.state == State::Lost);
         lost.retain(|id| {
@@ -213,7 +236,10 @@ impl World {
         });
         lost.retain(|id| self.decided.contains(id));
         match process.is_connected && !lost.is_empty() && !self.has_forgotten {
-            true => Err("an old copy was admitted without an operator"),
+            true => self.excuse(
+                &[Excuse::QuietDump],
+                "an old copy was admitted without an operator",
+            ),
             false => Ok(()),
         }
     }
@@ -245,14 +271,5 @@ impl World {
             }
         }
         Ok(())
-    }
-
-    /// An operator accepts the old copy.
-    pub(crate) fn retire(&mut self, agent: usize) -> Checked {
-        let process = &mut self.agents[agent];
-        process.is_refused = false;
-        let (server, name) = (process.server, name(process.database));
-        self.operate(server, Order::Control(Control::Retire(name)))?;
-        self.force_all(server)
     }
 }

@@ -12,11 +12,15 @@ mod calls;
 mod database;
 mod driver;
 mod ending;
+mod excuses;
 mod joining;
 mod moves;
+mod operator;
 mod reader;
 mod search;
 mod server;
+mod session;
+mod sources;
 #[cfg(test)]
 mod tests;
 mod world;
@@ -112,6 +116,8 @@ impl Args {
                 databases: self.databases.into(),
                 has_neighbour: false,
                 has_accidents: false,
+                settles: false,
+                has_older_agent: false,
                 has_broker: self.broker,
                 lists_commits: true,
                 plant: self.plant,

@@ -1,13 +1,17 @@
 //! Lists what can happen next in a world, and makes it happen.
 
 use covenant_agent::{Answer, BranchId, Event, Request, Task};
+use covenant_losses::{Facts, Losses};
+use covenant_rules::Decision;
 use covenant_rules::coordinator::{self, Order};
-use covenant_rules::{Decision, Lineage};
 
 use crate::broker::{self, Step};
 use crate::database::State;
+use crate::excuses::Excuse;
 use crate::server::Server;
-use crate::world::{Application, Caller, Checked, DEADLINE_MS, Phase, UNREAD, World, transaction_id};
+use crate::world::{
+    Application, Caller, Checked, DEADLINE_MS, Phase, Plant, UNREAD, World, lineage, transaction_id,
+};
 
 /// Longer than a deadline, and than the longest pause before COMMIT is repeated.
 const WAIT_MS: u64 = 12_000;
@@ -24,7 +28,14 @@ pub(crate) enum Move {
     Call(usize),
     /// An application that knows the decision finishes its branches itself.
     FinishOwn(usize),
+    /// An agent runs its join to the end.
     Connect(usize),
+    /// An agent takes so many steps of its join.
+    Join(usize, usize),
+    /// An application gets an early answer, and deletes its key.
+    Early(usize),
+    /// An operator's settlement of all losses begins, or takes its next step.
+    Settle,
     ToAgent(usize),
     ToCoordinator(usize),
     Perform(usize, Task),
@@ -79,6 +90,8 @@ pub(crate) enum Fault {
     Replica(usize, usize),
     /// A database is loaded from a dump of this earlier state.
     Dump(usize, usize),
+    /// The same, without breaking a connection.
+    QuietDump(usize, usize),
     /// The coordinator's directory is replaced with a copy that has so many records, and this database knows better.
     PutBack(usize, usize),
     /// An application prepares, and somebody says wrongly that it will never call Execute.
@@ -94,10 +107,14 @@ impl World {
         let mut moves = Vec::new();
         let mut add = |is_possible: bool, one| moves.extend(is_possible.then_some(one));
         for (at, process) in self.agents.iter().enumerate() {
-            add(!process.inbox.is_empty(), Move::ToAgent(at));
+            let is_joining = process.join.0.is_some();
+            add(!process.inbox.is_empty() && !is_joining, Move::ToAgent(at));
             add(!process.outbox.is_empty(), Move::ToCoordinator(at));
             let may_connect = !process.is_connected && process.inbox.is_empty() && self.is_current(at);
-            add(may_connect && !process.is_refused, Move::Connect(at));
+            add(
+                is_joining || may_connect && !process.is_refused,
+                Move::Connect(at),
+            );
             add(may_connect && process.is_refused, Move::Retire(at));
             process
                 .requests
@@ -130,16 +147,28 @@ impl World {
                 Move::Call(at),
             );
             add(matches!(application.phase, Phase::Told(_)), Move::FinishOwn(at));
+            add(self.visible_attempt(at).is_some(), Move::Early(at));
         }
         for (at, process) in self.agents.iter().enumerate() {
-            add(self.setup.has_accidents && process.is_connected, Move::Report(at));
+            add(
+                process.session.0.is_some() && process.is_connected,
+                Move::Report(at),
+            );
+            add(
+                self.setup.has_accidents && process.is_refused && !process.is_connected,
+                Move::Connect(at),
+            );
             add(process.machine.wants_retry(), Move::Retry(at));
             add(
                 self.budget.sweeps > 0 && !self.applications.is_empty(),
                 Move::Sweep(at),
             );
         }
-        let scans = self.broker.steps(self.budget.sweeps > 0);
+        add(self.may_settle(), Move::Settle);
+        // An empty scan matters only for the proofs.
+        let matters =
+            self.broker.listed().next().is_some() || self.setup.has_broker && self.setup.has_accidents;
+        let scans = self.broker.steps(self.budget.sweeps > 0 && matters);
         moves.extend(
             scans
                 .filter(|step| matches!(step, Step::List(_)))
@@ -207,13 +236,23 @@ impl World {
 
     pub(crate) fn make(&mut self, one: Move) -> Checked {
         if self.setup.has_accidents {
+            self.now += 1;
             self.take_copies();
+            if matches!(one, Move::Wait | Move::Fault(_)) && !matches!(one, Move::Fault(Fault::Restart(_))) {
+                self.operator.0.retired = None;
+            }
         }
         match one {
             Move::Prepare => self.prepare(None),
             Move::Call(at) => self.commit_call(at),
             Move::FinishOwn(at) => self.finish_own(at),
-            Move::Connect(at) => self.connect(at),
+            Move::Connect(at) => self.join(at, usize::MAX),
+            Move::Join(at, steps) => self.join(at, steps),
+            Move::Early(at) => {
+                self.answer_early(at);
+                Ok(())
+            }
+            Move::Settle => self.settle(),
             Move::ToAgent(at) => {
                 let event = self.agents[at].inbox.pop_front().ok_or("no message to deliver")?;
                 self.act(at, event)
@@ -227,7 +266,7 @@ impl World {
             Move::Report(at) => self.report(at),
             Move::Sweep(at) => {
                 self.budget.sweeps = self.budget.sweeps.saturating_sub(1);
-                self.act(at, Event::Sweep(self.now))
+                self.sweep(at)
             }
             Move::Broker(step) => {
                 let begins = matches!(step, Step::List(_));
@@ -249,7 +288,7 @@ impl World {
     fn wait(&mut self, ms: u64) -> Checked {
         self.now += ms;
         let server = &mut self.servers[0];
-        server.beside.0.claims.drop_finished(&server.machine);
+        server.beside.0.rules.tick(&server.machine);
         (0..self.servers.len()).try_for_each(|server| self.coordinate(server, coordinator::Event::Tick))
     }
 
@@ -325,7 +364,7 @@ impl World {
 
     fn inject(&mut self, fault: Fault) -> Checked {
         // Budgets only fall, so this lineage is new in the run.
-        let lineage = Lineage(10 + u128::from(self.budget.faults));
+        let lineage = lineage(10 + self.budget.faults);
         match fault {
             Fault::PrepareNothing | Fault::PrepareTwice | Fault::PrepareAndDrop | Fault::PrepareAhead => {
                 self.prepare(Some(&fault))?
@@ -357,25 +396,30 @@ impl World {
             }
             Fault::Failover(database, id) => self.databases[database].disturb(&id, State::Prepared),
             Fault::Administrator(database, id, decision) => {
-                self.databases[database]
+                let branch = self.databases[database]
                     .finish(&id, decision)
-                    .ok_or("the branch is not prepared")?
-                    .is_manual = true;
+                    .ok_or("the branch is not prepared")?;
+                // A branch that comes back after its settlement is left to an operator, who decides it in this way.
+                (branch.is_manual, branch.is_corrected) = (true, branch.was_settled);
             }
             Fault::Broker(step) => self.step_broker(step)?,
             Fault::Backup => self.backup = Some(self.servers[0].clone()),
             Fault::Restore | Fault::LoseLog => {
-                (self.has_forgotten, self.was_replaced) = (true, true);
+                self.note_lost_log();
                 let backup = self.backup.take().filter(|_| fault == Fault::Restore);
                 let restored = backup.map(|backup| backup.restored(lineage, self.now));
                 self.replace_server(restored.unwrap_or_else(|| Server::new(lineage, self.now)))?;
             }
             Fault::Expire => {
                 (self.has_forgotten, self.has_expired) = (true, true);
+                self.note(Excuse::Expired);
                 self.wait(EXPIRY_MS)?;
             }
-            Fault::Replica(database, copy) => self.restore_database(database, copy, true)?,
-            Fault::Dump(database, copy) => self.restore_database(database, copy, false)?,
+            Fault::Replica(database, copy) | Fault::Dump(database, copy) => {
+                self.restore_database(database, copy, matches!(fault, Fault::Replica(..)));
+                self.end_sessions(|process| process.database == database)?;
+            }
+            Fault::QuietDump(database, copy) => self.load_quietly(database, copy),
             Fault::PutBack(database, end) => self.put_back(database, end)?,
             Fault::PrepareAndAbandon => {
                 let id = transaction_id(self.applications.len());
@@ -390,6 +434,12 @@ impl World {
     /// Ends the sessions and calls of the first coordinator. Agents still read what it had sent.
     pub(crate) fn replace_server(&mut self, server: Server) -> Checked {
         self.servers[0] = server;
+        let planted = self.has(Plant::SettleAfterTakeover).then(Losses::default);
+        self.servers[0].rule(self.now, |rules, facts| {
+            let losses = planted.as_ref().unwrap_or(facts.losses);
+            rules.start(Facts { losses, ..facts });
+        });
+        self.operator.0.note_takeover();
         for process in self.agents.iter_mut().filter(|process| process.server == 0) {
             (process.is_connected, process.is_refused) = (false, false);
             process.outbox.clear();

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use covenant_agent::BranchId;
+use covenant_rules::Floor;
 
 use crate::database::{Database, State};
+use crate::excuses::Excuse;
 use crate::world::{Checked, Plant, World, name};
 
 const HOLD_MS: u64 = 1_000;
@@ -62,6 +64,14 @@ impl World {
             self.see("snapshot refused for a prepared branch");
             return self.release().map(drop);
         }
+        let agent = self
+            .agents
+            .iter()
+            .position(|one| (one.server, one.database) == (0, at) && one.is_connected);
+        let checks = self.setup.has_accidents && !self.has(Plant::HoldUnconfirmed);
+        if checks && agent.is_none_or(|agent| self.store(agent, 0, Floor::default()).is_err()) {
+            return self.release().map(drop);
+        }
         self.databases[at].stamp.0 = self.reader.0.id;
         self.reader.0.stamped += 1;
         Ok(())
@@ -93,7 +103,9 @@ impl World {
             let found = Vec::from_iter(found.filter_map(|(database, id)| database.branches.get(id)));
             // Such a transaction is torn in the databases themselves, and nobody can know that yet.
             let is_torn = found.iter().any(|one| {
-                one.is_manual && (one.state == State::Committed || self.has_forgotten)
+                one.is_corrected
+                    || one.was_settled && self.accidents.0.excuses.contains(&Excuse::LostCorrection)
+                    || one.is_manual && (one.state == State::Committed || self.has_forgotten)
                     || matches!(one.state, State::Lost | State::Hidden) && self.has_forgotten
                     || one.state == State::Hidden && one.was_committed
             });

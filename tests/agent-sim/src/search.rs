@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use crate::broker::Step;
-use crate::moves::Move;
+use crate::moves::{Fault, Move};
 use crate::world::{Budget, Checked, Phase, Plant, Setup, World};
 
 const MAX_MOVES: usize = 400;
@@ -21,6 +21,8 @@ pub(crate) fn simulate(
         databases: random.usize(1..=2),
         has_neighbour: random.u8(..4) == 0,
         has_accidents: seed % 2 == 1,
+        settles: seed % 4 == 1,
+        has_older_agent: seed % 14 == 1,
         has_broker: seed.is_multiple_of(3),
         lists_commits: !seed.is_multiple_of(8),
         plant,
@@ -28,34 +30,58 @@ pub(crate) fn simulate(
     let budget = Budget {
         faults: random.u8(..7),
         waits: random.u8(..5),
-        sweeps: random.u8(..12),
+        sweeps: random.u8(..12) * (1 + u8::from(setup.has_accidents)),
     };
     let mut world = World::new(setup, budget);
     // Each run has its own pace, and its own agent whose requests are slow.
     let (calm, slow) = (random.usize(2..24), random.usize(..4));
-    for _ in 0..MAX_MOVES {
+    let healthy_moves = if seed % 16 > 8 && setup.has_accidents {
+        random.usize(..MAX_MOVES / 2)
+    } else {
+        0
+    };
+    for made in 0..healthy_moves + MAX_MOVES {
         if seed % 5 < 2 && setup.databases == 2 && random.usize(..calm) < 2 {
             path.push(Move::Read);
             world.make(Move::Read)?;
         }
-        let mut moves = if random.usize(..calm) == 0 {
+        let mut moves = if random.usize(..calm) == 0 && made >= healthy_moves {
             world.faults()
         } else {
             world.moves()
         };
-        if random.usize(..calm) != 0 {
+        if random.usize(..if made < healthy_moves { 3 } else { calm }) != 0 {
             let is_rare = |one: &Move| {
                 matches!(
                     one,
-                    Move::Wait | Move::Sweep(_) | Move::Report(_) | Move::Broker(Step::List(_))
+                    Move::Wait
+                        | Move::Early(_)
+                        | Move::Sweep(_)
+                        | Move::Report(_)
+                        | Move::Broker(Step::List(_))
                 ) || matches!(one, Move::Perform(at, _) if *at == slow)
             };
             moves.retain(|one| !is_rare(one));
         }
-        if setup.has_accidents && random.usize(..8) != 0 {
+        if setup.has_accidents && made >= healthy_moves && random.usize(..8) != 0 {
             moves.retain(|one| !spoils_accidents(&world, one));
         }
-        if let Some(one) = random.choice(moves) {
+        // The databases' earlier states are so many that a log would hardly ever be lost together with one.
+        if seed % 8 >= 5
+            && setup.has_accidents
+            && random.bool()
+            && moves.contains(&Move::Fault(Fault::LoseLog))
+            && !world.was_replaced
+        {
+            moves.retain(|one| matches!(one, Move::Fault(Fault::LoseLog | Fault::Backup | Fault::Restore)));
+        }
+        if let Some(mut one) = random.choice(moves) {
+            if let Move::Connect(agent) = one
+                && setup.has_accidents
+                && !world.decided.is_empty()
+            {
+                one = Move::Join(agent, random.usize(1..12));
+            }
             path.push(one.clone());
             world.make(one)?;
         }

@@ -3,25 +3,28 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use covenant_agent::{Abandoned, BranchId, LostTail, Overdue};
-use covenant_losses::{Claims, LossRecord, Losses};
+use covenant_agent::{Abandoned, BranchId, Overdue};
+use covenant_losses::{Archive, Facts, LossMachine, LossRecord, Losses};
 use covenant_rules::coordinator::{
     Acknowledged, Archived, Coordinator, DurableState, Effect, Event, Identity, Reply, State, View,
 };
-use covenant_rules::{Limits, Lineage, Lsn, Name, Noted, Outcome, Record, TransactionId, UnixMillis, Xid};
+use covenant_rules::{
+    Floor, Limits, Lineage, Lsn, Name, Noted, Outcome, Record, TransactionId, UnixMillis, Xid,
+};
 
 use crate::world::UNREAD;
 
 /// The rules that a coordinator runs beside its machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Beside {
-    pub(crate) lost_tail: LostTail,
+    pub(crate) rules: LossMachine,
     pub(crate) abandoned: Abandoned,
     /// The last scan of the XA resource.
     pub(crate) seen: Overdue,
-    pub(crate) claims: Claims,
+    /// The attempts for which the first agent has given the word of A24.
+    pub(crate) visible: Vec<Xid>,
     pub(crate) losses: Losses,
-    /// The stored changes of the losses, each with the length of the log before it.
+    /// The stored changes of the losses, each with its position.
     changes: Vec<(usize, LossRecord)>,
 }
 
@@ -37,6 +40,24 @@ pub(crate) struct Server {
     /// The length of the log after its first start.
     pub(crate) first_end: usize,
     pub(crate) beside: Noted<Beside>,
+}
+
+impl Archive for Server {
+    fn first_attempt(&self, log: Lineage, mark: Floor) -> Option<Xid> {
+        self.archive
+            .keys()
+            .copied()
+            .find(|xid| xid.lineage == log && !xid.is_below(mark))
+    }
+
+    fn has(&self, id: &TransactionId) -> bool {
+        self.known(id).is_some()
+    }
+
+    fn has_dropped(&self) -> bool {
+        let durable = self.machine.durable_state();
+        durable.retained_since > durable.birth
+    }
 }
 
 impl Server {
@@ -80,7 +101,6 @@ impl Server {
             server.step(now, Event::Durable(server.durable as Lsn));
         }
         server.first_end = server.log.len();
-        server.beside.0.claims = Claims::recover(&server.machine);
         server
     }
 
@@ -139,7 +159,7 @@ impl Server {
     }
 
     pub(crate) fn former(&self) -> Vec<Lineage> {
-        self.checkpoint().former
+        self.machine.durable_state().former.clone()
     }
 
     /// Takes one event and performs its writes. The caller handles the messages and replies.
@@ -153,7 +173,7 @@ impl Server {
         for effect in effects {
             match effect {
                 Effect::Append { lsn, record, .. } => {
-                    self.beside.0.lost_tail.note_append(*lsn);
+                    self.beside.0.rules.lost_tail.note_append(*lsn);
                     self.log.push(record.clone());
                 }
                 Effect::Archive(outcome) => drop(self.archive.insert(outcome.xid, outcome.clone())),
@@ -165,11 +185,52 @@ impl Server {
 
     pub(crate) fn change_loss(&mut self, record: LossRecord) {
         self.beside.0.losses.apply(record.clone());
-        self.beside.0.changes.push((self.durable, record));
+        // The end of an attempt that never ran stands in for the record, which the machine does not read.
+        let lsn = self.machine.reserve_lsn();
+        self.beside.0.rules.lost_tail.note_append(lsn);
+        let incarnation = self.machine.incarnation();
+        self.log.push(Record::End(Xid {
+            lineage: Lineage::NOBODY,
+            incarnation,
+            seq: lsn,
+        }));
+        self.beside.0.changes.push((self.log.len(), record));
+    }
+
+    pub(crate) fn are_losses_durable(&self) -> bool {
+        self.beside
+            .0
+            .changes
+            .last()
+            .is_none_or(|(at, _)| *at <= self.durable)
+    }
+
+    /// Lets the machine for losses take a step.
+    pub(crate) fn rule<T>(
+        &mut self,
+        now: UnixMillis,
+        step: impl FnOnce(&mut LossMachine, Facts<'_>) -> T,
+    ) -> T {
+        let mut rules = std::mem::take(&mut self.beside.0.rules);
+        let facts = Facts {
+            machine: &self.machine,
+            losses: &self.beside.0.losses,
+            archive: self,
+            now,
+            uptime: now - self.started,
+        };
+        let result = step(&mut rules, facts);
+        self.beside.0.rules = rules;
+        result
+    }
+
+    pub(crate) fn retained(&self, id: &TransactionId) -> Option<View> {
+        let archived = || Some(self.machine.view_of_outcome(&*self.known(id)?));
+        self.machine.find_view(id).or_else(archived)
     }
 
     pub(crate) fn note_agent(&mut self, name: &Name) {
-        self.beside.0.lost_tail.note_agent(&self.machine, name);
+        self.beside.0.rules.lost_tail.note_agent(&self.machine, name);
     }
 
     /// The present state of a branch's transaction. `None` if the question is refused.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use clap::ValueEnum;
+use covenant_agent::joining::Joining;
 use covenant_agent::scan::Listed;
 use covenant_agent::{Agent, BranchId, Event, Overdue, Request, Task};
 use covenant_rules::coordinator::RequestId;
@@ -11,8 +12,12 @@ use covenant_rules::{Decision, Floor, Lineage, Name, Noted, ToCoordinator, Trans
 use crate::accidents::Accidents;
 use crate::broker::Broker;
 use crate::database::Database;
+use crate::excuses::Excuse;
+use crate::joining::Join;
+use crate::operator::Operator;
 use crate::reader::Reader;
 use crate::server::Server;
+use crate::session::Session;
 
 /// A result whose error says which promise was broken.
 pub(crate) type Checked<T = ()> = Result<T, &'static str>;
@@ -67,6 +72,14 @@ pub(crate) enum Plant {
     NewestOnly,
     /// A15: a database's low-water mark rises above its unsettled losses.
     PassLosses,
+    /// A15: an inventory ends at the highest acknowledged attempt, which a retirement forgets.
+    EndAtAcknowledged,
+    /// A15: a settlement does not wait for the agent of a retired database.
+    SettleAtOnce,
+    /// A15: a settlement takes that agent's Hello for its last inventory.
+    SettleAfterHello,
+    /// A15: a takeover ends that wait.
+    SettleAfterTakeover,
     /// A16: a key that a database has lost is accepted again.
     AcceptLostKey,
     /// A16: a transaction that claimed a key before its loss was known goes on.
@@ -75,6 +88,12 @@ pub(crate) enum Plant {
     RefusedAborts,
     /// A21: only the wall clock says when a branch is overdue.
     WallClockOnly,
+    /// A22: the marks are stored without looking for the newest proofs.
+    StoreUnchecked,
+    /// A23: proofs are deleted without storing their partners.
+    NoPartners,
+    /// X9: a scan counts as if it had begun when it arrives.
+    TrustLateScan,
     /// X4: a scan rolls back after NOT_FOUND, without a fence.
     ScanWithoutFence,
     /// X5: a scan rolls back after UNKNOWN or EXPIRED.
@@ -103,6 +122,10 @@ pub(crate) struct Setup {
     pub(crate) has_neighbour: bool,
     /// Whether databases and the log can go back to earlier states, and what else `accidents.rs` offers.
     pub(crate) has_accidents: bool,
+    /// Whether an operator settles what the accidents lose.
+    pub(crate) settles: bool,
+    /// Whether the first database's agent stores no partners.
+    pub(crate) has_older_agent: bool,
     /// Whether each transaction also has a branch in an XA resource.
     pub(crate) has_broker: bool,
     /// `false` for a coordinator of a release without inventories.
@@ -129,6 +152,10 @@ pub(crate) struct Process {
     pub(crate) is_connected: bool,
     /// Whether it waits for an operator to accept its database.
     pub(crate) is_refused: bool,
+    pub(crate) memory: Noted<Joining>,
+    pub(crate) join: Noted<Option<Join>>,
+    /// Only in a run with accidents. In the others, the machine outlasts its sessions, so that late requests are tested.
+    pub(crate) session: Noted<Option<Session>>,
     pub(crate) overdue: Noted<Overdue>,
     /// The last low-water mark that the session carried.
     pub(crate) low_water: Floor,
@@ -145,6 +172,8 @@ impl Process {
             database: self.database,
             incarnation: self.incarnation,
             connection: self.connection,
+            is_refused: self.is_refused,
+            memory: std::mem::take(&mut self.memory),
             ..Self::default()
         };
     }
@@ -208,6 +237,7 @@ pub(crate) struct World {
     /// Whether the log was restored, put back or lost. It is SUSPECT then, or a new one.
     pub(crate) was_replaced: bool,
     pub(crate) accidents: Noted<Accidents>,
+    pub(crate) operator: Noted<Operator>,
     pub(crate) reader: Noted<Reader>,
     /// The situations that this run has met.
     pub(crate) seen: Noted<BTreeSet<&'static str>>,
@@ -216,7 +246,7 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(setup: Setup, budget: Budget) -> Self {
         let installations = 1 + usize::from(setup.has_neighbour);
-        let servers = (1..=installations).map(|number| Server::new(Lineage(number as u128), START));
+        let servers = (1..=installations).map(|number| Server::new(lineage(number as u8), START));
         let mut world = Self {
             setup,
             budget,
@@ -233,11 +263,15 @@ impl World {
             has_expired: false,
             was_replaced: false,
             accidents: Noted::default(),
+            operator: Noted::default(),
             reader: Noted::default(),
             seen: Noted::default(),
         };
         for server in 0..installations {
             (0..setup.databases).for_each(|database| world.start_agent(server, database));
+        }
+        if setup.has_older_agent {
+            world.note(Excuse::OlderAgent);
         }
         world
     }
@@ -289,6 +323,11 @@ impl World {
 
 pub(crate) fn name(database: usize) -> Name {
     Name::new(["orders", "stock"][database]).expect("these are valid names")
+}
+
+/// The list of losses tells logs apart by their first bits.
+pub(crate) fn lineage(number: u8) -> Lineage {
+    Lineage(u128::from(number) << 96)
 }
 
 pub(crate) fn identity(database: usize) -> Lineage {

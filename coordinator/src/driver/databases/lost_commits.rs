@@ -1,25 +1,55 @@
-//! Connects the loop to the list of losses, and keeps a lost key from being used again (A15, A16).
+//! Gives the machine for losses its facts, and carries out what it returns. It decides nothing.
 
 use covenant_agent::xa::{Tag, XaId};
-use covenant_losses::{self as losses, Loss, LossRecord, LostKey};
+use covenant_losses::{Archive, Facts, KeyRefusal, LossMachine, LossRecord, LostKey};
 use covenant_rules::coordinator::Execute;
-use covenant_rules::{AbortReason, Floor, Heuristic, Name, NoReason, UnixMillis, Xid, is_branch_list};
+use covenant_rules::{AbortReason, Floor, Lineage, Name, NoReason, TransactionId, Xid};
 use tonic::{Code, Status};
 
 use crate::clock::unix_millis;
 use crate::databases::{Report, State};
-use crate::driver::{Driver, TOO_LONG_MS};
+use crate::driver::Driver;
 use crate::refusal;
-
-/// How long after its deadline a coordinator that works has certainly ended a branch.
-pub(crate) const SWEEP_GRACE_MS: UnixMillis = 5_000;
+use crate::transactions::archive::OutcomeArchive;
 
 const KEY_LOST: &str = "KEY_LOST";
 
+impl Archive for OutcomeArchive {
+    fn first_attempt(&self, log: Lineage, mark: Floor) -> Option<Xid> {
+        self.attempts(log, mark, None).next()
+    }
+
+    fn has(&self, id: &TransactionId) -> bool {
+        self.by_id(id).is_ok_and(|found| found.outcome.is_some())
+    }
+
+    fn has_dropped(&self) -> bool {
+        self.bounds().0 > 0
+    }
+}
+
 impl Driver {
+    pub(crate) fn facts(&self) -> Facts<'_> {
+        Facts {
+            machine: &self.machine,
+            losses: &self.feed.losses,
+            archive: &self.transactions.archive,
+            now: unix_millis(),
+            uptime: self.clock.now(),
+        }
+    }
+
+    /// Lets the machine for losses take a step, during which it can read the rest of the loop's state.
+    pub(crate) fn step_losses<T>(&mut self, step: impl FnOnce(&mut LossMachine, &Self) -> T) -> T {
+        let mut machine = std::mem::take(&mut self.databases.losses);
+        let result = step(&mut machine, self);
+        self.databases.losses = machine;
+        result
+    }
+
     /// Appends a change of the list, with its entry for the audit if an operator settles the loss.
     pub(crate) fn change_loss(&mut self, mut record: LossRecord, audit: Option<Vec<u8>>) {
-        let lsn = self.machine.reserve_lsn();
+        let lsn = self.reserve_lsn();
         if audit.is_some() {
             record.settled_at = lsn;
         }
@@ -29,69 +59,62 @@ impl Driver {
         }
     }
 
-    /// The hazards of databases that no operator has forgotten, each with its attempt.
-    pub(crate) fn hazards(&self) -> impl Iterator<Item = (Xid, Loss)> {
-        let all = self.machine.durable_state().heuristics.iter();
-        let open = all.filter(|(_, entry)| entry.what == Heuristic::Hazard && entry.forget.is_none());
-        open.filter_map(|((xid, name), _)| {
-            let view = self.machine.view_of_attempt(*xid)?;
-            let own = view.branches.iter().find(|one| one.participant == *name)?;
-            let hazard = is_branch_list(own.operation.0.as_deref()?);
-            hazard.then(|| {
-                let loss = losses::of_view(&view, name);
-                (*xid, Loss { hazard, ..loss })
-            })
-        })
-    }
-
-    /// If outcomes above this mark may have expired or belong to an earlier log, the time since which none is missing.
-    pub(crate) fn known_since(&self, mark: Floor) -> Option<UnixMillis> {
-        let archive = &self.transactions.archive;
-        let oldest = archive
-            .attempts(self.machine.lineage(), Floor::default(), None)
-            .next();
-        losses::known_since(&self.machine, mark, oldest, archive.bounds().0 > 0)
+    /// Completes when the list is durable, including the changes of earlier calls that have not waited for that.
+    pub(crate) fn losses_durable(&self) -> impl Future<Output = ()> + use<> {
+        self.storage.journal.wait_durable(self.feed.changed_at)
     }
 
     /// Refuses a new transaction whose key an earlier one has used.
     pub(crate) fn claim_keys(&mut self, execute: &Execute) -> Result<(), Status> {
-        let claimed = (self.databases.claims).claim(&self.machine, &self.feed.losses, execute);
-        claimed.map_err(|LostKey { database, earlier }| {
-            // After an early answer the application may have deleted the key. Only the proof tells that from a loss.
-            if self.awaits_proof(&earlier, &database) {
-                let why = format!("{database} has yet to confirm {earlier}, which used this key; send the request again");
-                return refusal::new(Code::Unavailable, "KEY_UNCONFIRMED", why);
+        let claimed = self.step_losses(|losses, driver| {
+            let visible = &driver.transactions.visible;
+            let is_visible = |xid, name: &Name| visible.get(&xid).is_some_and(|all| all.contains(name));
+            losses.claim(driver.facts(), execute, is_visible)
+        });
+        let Err((known, LostKey { database, earlier })) = claimed else {
+            return Ok(());
+        };
+        let (lost, or) = match known {
+            KeyRefusal::Unconfirmed => {
+                let why = format!(
+                    "{database} has yet to confirm {earlier}, which used this key; send the request again"
+                );
+                return Err(refusal::new(Code::Unavailable, "KEY_UNCONFIRMED", why));
             }
-            let lost = match earlier.contains('-') {
-                true => format!("may have lost keys that cannot be named ({earlier}), so even a new key is refused"),
-                false => format!("has lost its part of {earlier}, which may have used this key"),
-            };
-            let why = format!(
-                "the database {database} {lost}, and this call \
-                 ran nothing. The key can be used again when an operator has settled that with `covenant reconcile`"
-            );
-            refusal::new(Code::FailedPrecondition, KEY_LOST, why)
-        })
+            KeyRefusal::Lost => (
+                format!("has lost its part of {earlier}, which may have used this key"),
+                "",
+            ),
+            KeyRefusal::Doubted => (
+                format!("may have lost keys that cannot be named ({earlier}), so even a new key is refused"),
+                "",
+            ),
+            KeyRefusal::Unacknowledged => (
+                format!("may have lost its part of {earlier}, which used this key"),
+                "its agent has finished that transaction, or ",
+            ),
+        };
+        let why = format!(
+            "the database {database} {lost}, and this call ran nothing. The key can be used again when {or}an operator \
+             has settled that with `covenant reconcile`"
+        );
+        Err(refusal::new(Code::FailedPrecondition, KEY_LOST, why))
     }
 
-    /// Aborts the transaction that claimed this loss's key again before the loss was known.
-    pub(crate) fn abort_second_claim(&mut self, database: &Name, loss: &Loss) {
-        if let Some(id) = self.databases.claims.second(&self.machine, database, loss) {
-            // Its caller must learn of the loss, and only a NO can carry that code in the released formats.
-            let why = "it has lost its part of an earlier transaction with this key, and an operator must settle that \
-                       with `covenant reconcile`";
-            let no = AbortReason::VoteNo(database.clone(), NoReason::new(KEY_LOST, why));
-            drop(self.abort(id, None, no));
-        }
+    /// Aborts a transaction that claimed a key again before its loss was known.
+    pub(crate) fn abort_second_claim(&mut self, database: &Name, id: TransactionId) {
+        // Its caller must learn of the loss, and only a NO can carry that code in the released formats.
+        let why = "it has lost its part of an earlier transaction with this key, and an operator must settle that \
+                   with `covenant reconcile`";
+        let no = AbortReason::VoteNo(database.clone(), NoReason::new(KEY_LOST, why));
+        drop(self.abort(id, None, no));
     }
 
     /// Shows as UNDECIDED the branches that were prepared for this database under another log, if no coordinator seems to
     /// end them (A17). That log is lost, or its coordinator is down.
     pub(crate) fn expose_orphans(&self, name: &Name, report: &mut Report) {
-        let (now, created) = (unix_millis(), losses::log_created(&self.machine));
         let is_orphan = |id: XaId| {
-            let is_inherited = id.branch.created < created && id.branch.created + SWEEP_GRACE_MS < now;
-            id.tag == Tag::of(name.as_str()) && (is_inherited || id.branch.deadline + TOO_LONG_MS < now)
+            id.tag == Tag::of(name.as_str()) && self.databases.losses.is_orphan(self.facts(), &id.branch)
         };
         let summary = &mut report.summary;
         for one in &mut report.branches {

@@ -1,8 +1,11 @@
-//! Answers the scans of XA resources by the rules X1 and X4 to X8, and turns them into reports for operators.
+//! Answers the scans of XA resources by the rules X1 and X4 to X9, and turns them into reports for operators.
+
+use std::time::Duration;
 
 use covenant_agent::scan::{self, Instruction, Listed, Question};
 use covenant_agent::xa::{RESOURCE_SERVER, Tag, XaId};
 use covenant_agent::{Undecided, Verdict};
+use covenant_losses::Scan;
 use covenant_rules::coordinator::{Refusal, ResourceDecided, ResourceEvent, View};
 use covenant_rules::{Decision, Heuristic, Name};
 use tokio::time::Instant;
@@ -33,6 +36,13 @@ impl Driver {
 
     pub(crate) fn is_scanned(&self, name: &Name) -> bool {
         self.resource(name).is_some_and(Resource::is_scanned)
+    }
+
+    /// For how long some resource manager with this name has not been scanned, and its address if there are several.
+    pub(crate) fn unscanned(&self, name: &Name) -> Option<(Duration, Option<&str>)> {
+        let all = (self.resource(name)?.unscanned_for(), None);
+        let one = self.databases.losses.scans.neglected(name, self.clock.now());
+        Some(one.map_or(all, |(address, age)| (Duration::from_millis(age), Some(address))))
     }
 
     pub(crate) fn resource_mut(&mut self, name: &Name) -> Option<&mut Resource> {
@@ -129,8 +139,13 @@ impl Driver {
         given.into_iter().zip(read).map(ask).collect()
     }
 
-    /// Gives the replica its instructions, and keeps the scan as the resource's report.
-    pub(crate) fn answer_scan(&mut self, name: &Name, all: Vec<Scanned<Reported>>) -> ScanResourceResponse {
+    /// Gives the replica its instructions, and adds the scan to the resource's report.
+    pub(crate) fn answer_scan(
+        &mut self,
+        name: &Name,
+        scan: Scan,
+        all: Vec<Scanned<Reported>>,
+    ) -> ScanResourceResponse {
         let (mut response, mut branches) = (ScanResourceResponse::default(), Vec::new());
         if self.resource(name).is_none() {
             return response;
@@ -155,7 +170,16 @@ impl Driver {
             shown.since = shown.since.or(since).or(Some(timestamp(unix_millis())));
             branches.push(shown);
         }
-        let mut report = report(name, branches);
+        let (is_cut, at) = (
+            branches.len() >= MAX_REPORTED_BRANCHES,
+            (unix_millis(), self.clock.now()),
+        );
+        let scan = Scan {
+            is_cut,
+            branches,
+            ..scan
+        };
+        let mut report = report(name, self.databases.losses.scans.note(name, scan, at));
         report.summary.reported = Some(timestamp(unix_millis()));
         self.expose_orphans(name, &mut report);
         let resource = self.databases.resources.entry(name.clone()).or_default();

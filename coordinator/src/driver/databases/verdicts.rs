@@ -2,7 +2,7 @@
 
 use covenant_agent::{BranchId, may_fence};
 use covenant_rules::coordinator::{State, View};
-use covenant_rules::{AbortReason, Lineage, Name, Xid};
+use covenant_rules::{AbortReason, Lineage, Name, TransactionId, Xid};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -29,7 +29,7 @@ impl Driver {
     }
 
     /// Whether this database's agent has a session, and has reported that it has no problem.
-    pub(crate) fn is_well(&self, name: &Name) -> bool {
+    fn is_well(&self, name: &Name) -> bool {
         let has_no_problem = |report: &Report| report.summary.problem.is_empty();
         self.is_connected(name) && self.databases.agents.report(name).is_some_and(has_no_problem)
     }
@@ -74,6 +74,15 @@ impl Driver {
         let pending = self.abort(id.clone(), Some(branch.created), AbortReason::Deadline)?;
         self.databases.agents.sweep_aborts += u64::from(!was_aborting && is_aborting(self));
         Ok(pending)
+    }
+
+    /// The transaction with this id, if it is running or in the archive.
+    pub(crate) fn retained(&mut self, id: &TransactionId) -> Result<Option<View>, Status> {
+        if let Some(view) = self.machine.find_view(id) {
+            return Ok(Some(view));
+        }
+        let outcome = self.check_lookup(self.transactions.archive.by_id(id))?;
+        Ok(outcome.map(|outcome| self.machine.view_of_outcome(&outcome)))
     }
 
     /// The transaction of an attempt whose COMMIT is durable.

@@ -56,13 +56,13 @@ impl Driver {
                 .journal
                 .use_format(covenant_journal::FORMAT_WITH_SAGAS),
         }
-        self.sagas.recovered_at = self.machine.reserve_lsn();
+        self.sagas.recovered_at = self.reserve_lsn();
         sagas::push_barrier(&mut self.storage.records, name, barrier);
     }
 
     /// Appends a record of a stored definition, which `push` adds, with its entry for the audit.
     pub(crate) fn append_definition(&mut self, push: impl FnOnce(&mut Records), audit: Vec<u8>) {
-        let lsn = self.machine.reserve_lsn();
+        let lsn = self.reserve_lsn();
         (self.sagas.recovered_at, self.sagas.definitions.changed_at) = (lsn, lsn);
         self.storage
             .journal
@@ -126,7 +126,7 @@ impl Driver {
         for effect in effects {
             match effect {
                 Effect::Append { record, force } => {
-                    let lsn = self.machine.reserve_lsn();
+                    let lsn = self.reserve_lsn();
                     self.storage.journal.use_format(sagas::format_of(&record));
                     self.lifecycle.crash.before_saga(lsn, &record);
                     self.sagas.appended.push_back(lsn);

@@ -4,7 +4,7 @@
 
 use covenant_agent::xa;
 use covenant_rules::coordinator::{BranchView, Reply, SessionId};
-use covenant_rules::{BranchState, Name, TransactionId, Xid};
+use covenant_rules::{BranchState, Xid};
 
 use crate::driver::Driver;
 use crate::transactions::callers::Caller;
@@ -33,28 +33,6 @@ impl Driver {
                 .insert(agent.name.clone());
             self.answer_if_visible(xid);
         }
-    }
-
-    /// Whether the agent has said that this transaction is visible, and is about to acknowledge it or to find it lost.
-    pub(in crate::driver) fn awaits_proof(&self, id: &str, database: &Name) -> bool {
-        let xid = TransactionId::new(id)
-            .ok()
-            .and_then(|id| self.machine.attempt_of(&id));
-        let is_visible = |xid: &Xid| {
-            self.transactions
-                .visible
-                .get(xid)
-                .is_some_and(|all| all.contains(database))
-        };
-        let view = xid
-            .filter(is_visible)
-            .and_then(|xid| self.machine.view_of_attempt(xid));
-        view.iter().flat_map(|view| &view.branches).any(|one| {
-            (&one.participant, one.state) == (database, BranchState::Committing)
-                && one
-                    .lineage
-                    .is_some_and(|lineage| self.machine.is_joined(database, lineage))
-        })
     }
 
     pub(super) fn answer_if_visible(&mut self, xid: Xid) {

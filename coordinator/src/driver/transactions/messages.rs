@@ -20,7 +20,7 @@ impl Driver {
         match input {
             FromSession::Joined(joined) => {
                 let (mut hello, state) = *joined;
-                self.databases.lost_tail.expose(&self.machine, &mut hello);
+                self.databases.losses.lost_tail.expose(&self.machine, &mut hello);
                 self.sessions.open.insert(session, state);
                 self.step(Event::Joined { session, hello });
             }
@@ -131,7 +131,7 @@ impl Driver {
         if let Some(held_back) = self.operators.lines.count(self.clock.now(), Line::Joined) {
             tracing::info!(participant = %session.name, session = id, held_back, "joined");
         }
-        self.databases.lost_tail.note_welcome(&session.name);
+        self.databases.losses.lost_tail.note_welcome(&session.name);
         self.operators.tally.failures.note_session(&session.name);
         session.send_queue.welcome(frame::welcome(&frame::Welcome {
             version: session.version,

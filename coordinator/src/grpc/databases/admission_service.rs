@@ -1,16 +1,20 @@
-//! AdmissionService: tells an agent who holds its name, and takes what its database remembers of other logs (A23).
+//! AdmissionService and EvidenceService: tell an agent who holds its name and which proofs may go, and take what its
+//! database remembers of other logs (A10, A23).
 
-use covenant_agent::xa::XaId;
+use covenant_agent::progress::MAX_RELEASED;
+use covenant_agent::xa::{Tag, XaId};
 use covenant_codec::ids;
-use covenant_losses::{MAX_OTHER_BRANCHES, MAX_OTHER_LOGS, OwnLog, Remains, log_began};
+use covenant_losses::{
+    Evidence, LossRecord, MAX_DATABASES, MAX_OTHER_BRANCHES, MAX_OTHER_LOGS, Remains, partners,
+};
 use covenant_net::Peer;
 use covenant_proto::v1::admission_service_server::AdmissionService;
+use covenant_proto::v1::evidence_service_server::EvidenceService;
 use covenant_proto::v1::*;
 use covenant_rules as rules;
 use tonic::{Request, Response, Status};
 
 use super::agent_service::agent;
-use crate::clock::unix_millis;
 use crate::databases::millis;
 use crate::driver::{Driver, Handle};
 use crate::grpc::Rpc;
@@ -38,21 +42,90 @@ impl AdmissionService for AdmissionApi {
         &self,
         request: Request<ReportOtherLogsRequest>,
     ) -> Rpc<ReportOtherLogsResponse> {
+        self.compare(Peer::of(&request), request.into_inner(), None)
+            .await?;
+        Ok(Response::new(ReportOtherLogsResponse {}))
+    }
+}
+
+#[tonic::async_trait]
+impl EvidenceService for AdmissionApi {
+    async fn compare_logs(&self, request: Request<CompareLogsRequest>) -> Rpc<CompareLogsResponse> {
+        let (peer, request) = (Peer::of(&request), request.into_inner());
+        let (report, given) = (request.report.unwrap_or_default(), request.evidence);
+        if given.len() != report.logs.len() || given.iter().any(|one| one.partners.len() > MAX_DATABASES) {
+            let why = format!("give one for each log, with at most {MAX_DATABASES} partners");
+            return Err(invalid("evidence", why));
+        }
+        let given = given.into_iter().map(evidence).collect();
+        let closed = self.compare(peer, report, Some((ids::from_lineage(request.log.unwrap_or_default()), given))).await?;
+        Ok(Response::new(CompareLogsResponse { closed }))
+    }
+
+    async fn release_proofs(&self, request: Request<ReleaseProofsRequest>) -> Rpc<ReleaseProofsResponse> {
         let name = agent(&Peer::of(&request), &request.get_ref().database)?;
-        let ReportOtherLogsRequest { logs, first, .. } = request.into_inner();
+        let (
+            ReleaseProofsRequest {
+                low_water, xa_ids, ..
+            },
+            tag,
+        ) = (request.into_inner(), Tag::of(name.as_str()));
+        let read = |text: &String| Some(XaId::parse(text).filter(|id| id.tag == tag)?.branch);
+        let branches: Option<Vec<_>> = xa_ids.iter().map(read).collect();
+        let wrong = || {
+            invalid(
+                "xa_ids",
+                format!("give at most {MAX_RELEASED} XA ids of branches of {name}"),
+            )
+        };
+        let branches = branches
+            .filter(|all| all.len() <= MAX_RELEASED)
+            .ok_or_else(wrong)?;
+        let judge = move |driver: &mut Driver| {
+            let (mut proofs, mark) = (Vec::new(), low_water.map(ids::from_floor).unwrap_or_default());
+            for branch in branches {
+                let view = driver.retained(&branch.transaction_id)?;
+                proofs.push((branch, view));
+            }
+            Ok(driver.step_losses(|losses, driver| losses.release(driver.facts(), &name, mark, &proofs)))
+        };
+        Ok(Response::new(partners::write_release(&self.0.call(judge).await?)))
+    }
+}
+
+impl AdmissionApi {
+    /// Returns the closed logs, once all that follows from the report is durable.
+    async fn compare(
+        &self,
+        peer: Peer,
+        report: ReportOtherLogsRequest,
+        evidence: Option<(rules::Lineage, Vec<Evidence>)>,
+    ) -> Result<Vec<Lineage>, Status> {
+        let ReportOtherLogsRequest {
+            database,
+            logs,
+            first,
+        } = report;
+        let name = agent(&peer, &database)?;
         let branches: usize = logs.iter().map(|one| one.proven.len() + one.prepared.len()).sum();
         if logs.len() > MAX_OTHER_LOGS || branches > MAX_OTHER_BRANCHES {
             let why = format!("give at most {MAX_OTHER_LOGS} logs and {MAX_OTHER_BRANCHES} XA ids");
             return Err(invalid("logs", why));
         }
-        let reported = logs.into_iter().map(remains).collect::<Result<_, _>>()?;
-        let write = move |driver: &mut Driver| {
-            driver.databases.other_logs.note(&name, reported, first);
-            compare(driver);
-            Ok(driver.storage.journal.wait_durable(driver.feed.changed_at))
+        let reported = (logs.into_iter().map(remains).collect::<Result<_, _>>()?, evidence);
+        let take = move |driver: &mut Driver| {
+            let records = driver
+                .step_losses(|losses, driver| losses.other_logs(driver.facts(), &name, reported, first));
+            let records = records.ok_or_else(|| Status::unavailable("the log was replaced since the agent asked for it"))?;
+            records.into_iter().for_each(|record| write(driver, record));
+            Ok((
+                driver.databases.losses.closed_logs(driver.facts()),
+                driver.losses_durable(),
+            ))
         };
-        self.0.call(write).await?.await;
-        Ok(Response::new(ReportOtherLogsResponse {}))
+        let (closed, durable) = self.0.call(take).await?;
+        durable.await;
+        Ok(closed.into_iter().map(ids::lineage).collect())
     }
 }
 
@@ -73,31 +146,22 @@ fn remains(one: OtherLog) -> Result<(rules::Lineage, Remains), Status> {
     Ok((ids::from_lineage(log), remains))
 }
 
-fn compare(driver: &mut Driver) {
-    let (machine, archive) = (&driver.machine, &driver.transactions.archive);
-    let own = OwnLog {
-        began: log_began(machine, unix_millis()),
-        former: &machine.durable_state().former,
-        has_attempt: &|log, mark| {
-            let mut open = machine.durable_state().open.range(std::ops::Bound::Unbounded);
-            archive.attempts(log, mark, None).next().is_some()
-                || open.any(|(xid, _)| xid.lineage == log && !xid.is_below(mark))
-        },
-        // An outcome that cannot be read leaves the doubt.
-        has_transaction: &|id| {
-            machine.find_view(id).is_some() || archive.by_id(id).is_ok_and(|found| found.outcome.is_some())
-        },
-    };
-    for record in driver.databases.other_logs.plan(&driver.feed.losses, &own) {
-        // A span stands for the transactions that are listed beside it.
-        let is_news = |loss: &&Loss| !record.settled && !record.withdrawn && loss.id.contains('-');
-        match record.loss.as_ref().filter(is_news) {
-            Some(loss) if loss.database.is_empty() => {
-                tracing::error!(code = "LOG_REPLACED", "{}", loss.detail)
-            }
-            Some(loss) => tracing::error!(code = "COMMITS_LOST", database = loss.database, "{}", loss.detail),
-            None => {}
-        }
-        driver.change_loss(record, None);
+fn evidence(one: LogEvidence) -> Evidence {
+    Evidence {
+        since: one.partners_since.map(ids::from_floor),
+        partners: partners::read(&one.partners),
+        is_closed: one.closed,
+        is_shared: one.shared,
     }
+}
+
+fn write(driver: &mut Driver, record: LossRecord) {
+    // A span stands for the transactions that are listed beside it.
+    let is_news = |loss: &&Loss| !record.settled && !record.withdrawn && loss.id.contains('-');
+    match record.loss.as_ref().filter(is_news) {
+        Some(loss) if loss.database.is_empty() => tracing::error!(code = "LOG_REPLACED", "{}", loss.detail),
+        Some(loss) => tracing::error!(code = "COMMITS_LOST", database = loss.database, "{}", loss.detail),
+        None => {}
+    }
+    driver.change_loss(record, None);
 }

@@ -60,7 +60,11 @@ impl AgentService for AgentApi {
     async fn get_log(&self, request: Request<GetLogRequest>) -> Rpc<GetLogResponse> {
         let name = agent(&Peer::of(&request), &request.get_ref().database)?;
         let describe = move |driver: &mut Driver| {
-            driver.databases.lost_tail.note_agent(&driver.machine, &name);
+            driver
+                .databases
+                .losses
+                .lost_tail
+                .note_agent(&driver.machine, &name);
             let (machine, sessions) = (&driver.machine, &driver.sessions.open);
             let former = machine.durable_state().former.iter();
             Ok(GetLogResponse {
@@ -217,6 +221,7 @@ async fn pass_on(
             if let Some(report) = &mut report {
                 driver.expose_orphans(&name, report);
                 driver.settle_leftovers(&name, report);
+                driver.databases.losses.swept(&name);
             }
             driver.databases.agents.take((&name, stream), report, results);
         })

@@ -7,13 +7,14 @@ use std::time::Duration;
 use covenant_agent::xa::{Tag, XaId};
 use covenant_agent::{Undecided, Verdict};
 use covenant_codec::Audited;
+use covenant_losses::SWEEP_GRACE_MS;
 use covenant_proto::v1::{BranchResolution, ResolveDatabaseBranchRequest};
 use covenant_rules::{Decision, Name, Operator};
 use tonic::{Code, Status};
 
 use crate::clock::unix_millis;
 use crate::databases::{MAX_REPORTED_BRANCHES, State, is_prepared, word};
-use crate::driver::{Driver, Handle, SWEEP_GRACE_MS};
+use crate::driver::{Driver, Handle};
 use crate::grpc::convert;
 use crate::grpc::operators::admin;
 use crate::refusal::{self, invalid};

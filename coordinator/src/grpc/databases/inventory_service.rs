@@ -1,11 +1,12 @@
 //! InventoryService: lets an agent compare its database with the retained commits, and passes lookups on to it.
 
+use std::sync::Arc;
+
 use covenant_codec::ids;
-use covenant_losses::{Inventory, Missing, attempts_to_compare, listed_operation};
+use covenant_losses::{Missing, Report, attempts_to_compare};
 use covenant_net::Peer;
 use covenant_proto::v1::inventory_service_server::InventoryService;
 use covenant_proto::v1::*;
-use covenant_rules::coordinator::DurableState;
 use covenant_rules::{self as rules, Name};
 use tonic::{Request, Response, Status};
 
@@ -14,8 +15,11 @@ use crate::driver::{Driver, Handle};
 use crate::grpc::Rpc;
 use crate::refusal::{self, invalid};
 
-/// The most outcomes that one call on the loop reads or writes, so that the loop is never held up.
+/// The most outcomes that one call on the loop reads, so that the loop is never held up.
 const SLICE: usize = 500;
+
+/// The most losses that one call on the loop writes. They fill at most a third of the log's backlog.
+const MAX_WRITTEN: usize = 10_000;
 
 /// The most missing commits in one report, and the most unfinished ones in one answer.
 const MAX_REPORTED: usize = 50_000;
@@ -101,12 +105,12 @@ fn commits(
         let Some(view) = driver.committed(xid)? else {
             continue;
         };
-        if let Some(list) = listed_operation(&view, name) {
+        if let Some((list, settled)) = driver.feed.losses.to_compare(&view, name) {
             answer.commits.push(ListedCommit {
                 xid: Some(ids::xid(xid)),
                 transaction_id: view.transaction_id.to_string(),
                 operation: list.to_vec().into(),
-                settled: driver.feed.losses.is_settled(view.transaction_id.as_str(), name),
+                settled,
             });
         }
     }
@@ -138,76 +142,49 @@ async fn record(handle: &Handle, name: Name, request: ReportInventoryRequest) ->
         let why = format!("there are {}; give at most {MAX_REPORTED}", request.missing.len());
         return Err(invalid("missing", why));
     }
-    let missing = look_up(handle, &name, &request.missing).await?;
-    let omitted = look_up(handle, &name, request.first_omitted.as_slice()).await?;
-    let (database, low_water) = (
-        name.clone(),
-        request.low_water.map(ids::from_floor).unwrap_or_default(),
-    );
-    let plan = move |driver: &mut Driver| {
-        check_not_original(driver, &database, identity, low_water)?;
-        missing
-            .iter()
-            .for_each(|one| driver.abort_second_claim(&database, &one.loss));
-        let inventory = Inventory::new(
-            &driver.machine,
-            (database.clone(), identity),
-            (low_water, request.position, driver.known_since(low_water)),
-            (missing, omitted.first()),
-            request.lacks_newest,
-        );
-        if driver
-            .identity(&database)
-            .is_some_and(|holder| holder != identity)
-        {
-            match inventory.is_whole() {
-                true => driver.databases.whole_copies.insert(database, identity),
-                false => driver.databases.whole_copies.remove(&database),
-            };
+    let report = Arc::new(Report {
+        identity,
+        low_water: request.low_water.map(ids::from_floor).unwrap_or_default(),
+        position: request.position,
+        missing: look_up(handle, &name, &request.missing).await?,
+        first_omitted: look_up(handle, &name, request.first_omitted.as_slice())
+            .await?
+            .pop(),
+        lacks_newest: request.lacks_newest,
+    });
+    loop {
+        let (name, report) = (name.clone(), report.clone());
+        let step = move |driver: &mut Driver| Ok((write(driver, &name, &report)?, driver.losses_durable()));
+        let (answer, durable) = handle.call(step).await?;
+        durable.await;
+        if let Some(is_old_copy) = answer {
+            return Ok(is_old_copy);
         }
-        (driver.feed.losses).expire(driver.machine.durable_state().retained_since);
-        // An earlier call may have made the same changes, and not have waited for them.
-        let durable = driver.storage.journal.wait_durable(driver.feed.changed_at);
-        Ok((driver.feed.losses.plan(&inventory), durable))
-    };
-    let ((changes, is_old_copy), durable) = handle.call(plan).await?;
-    durable.await;
-    if let count @ 1.. = changes.iter().filter(|one| !one.withdrawn).count() {
-        tracing::error!(code = "COMMITS_LOST", database = %name, count, "a database lacks commits");
     }
-    for slice in changes.chunks(SLICE) {
-        let (name, slice) = (name.clone(), slice.to_vec());
-        let write = move |driver: &mut Driver| {
-            driver.check_takes_work()?;
-            for record in slice {
-                if let Some(loss) = record.loss.as_ref().filter(|_| !record.withdrawn) {
-                    driver.abort_second_claim(&name, loss);
-                }
-                driver.change_loss(record, None);
-            }
-            Ok(driver.storage.journal.wait_durable(driver.feed.changed_at))
-        };
-        handle.call(write).await?.await;
-    }
-    Ok(is_old_copy)
 }
 
-/// N9: keeps the coordinator of a restored site out of the original's databases, before its agent writes anything there.
-fn check_not_original(
-    driver: &Driver,
-    name: &Name,
-    identity: rules::Lineage,
-    low_water: rules::Floor,
-) -> Result<(), Status> {
-    let cleared = driver.machine.durable_state().cleared.as_ref();
-    let is_restored_site = cleared.is_some_and(|cleared| cleared.position == DurableState::NOTHING_LOST);
-    let is_other = driver.identity(name).is_some_and(|holder| holder != identity);
-    if is_restored_site && is_other && low_water == rules::Floor::default() {
+fn write(driver: &mut Driver, name: &Name, report: &Report) -> Result<Option<bool>, Status> {
+    (driver.feed.losses).expire(driver.machine.durable_state().retained_since);
+    let changes =
+        driver.step_losses(|losses, driver| losses.inventory(driver.facts(), name, report, MAX_WRITTEN));
+    let changes = changes.ok_or_else(|| {
         let why = format!(
             "this coordinator was restored together with another database {name}; give the URL of that one. To use \
              this one instead, run `covenant participant retire {name}`"
         );
-        return Err(refusal::new(tonic::Code::FailedPrecondition, "OTHER_SITE", why));
+        refusal::new(tonic::Code::FailedPrecondition, "OTHER_SITE", why)
+    })?;
+    for id in changes.aborts {
+        driver.abort_second_claim(name, id);
     }
-    Ok(())
+    if !changes.records.is_empty() {
+        driver.check_takes_work()?;
+    }
+    if let count @ 1.. = changes.records.iter().filter(|one| !one.withdrawn).count() {
+        tracing::error!(code = "COMMITS_LOST", database = %name, count, "a database lacks commits");
+    }
+    for record in changes.records {
+        driver.change_loss(record, None);
+    }
+    Ok(changes.is_old_copy)
 }

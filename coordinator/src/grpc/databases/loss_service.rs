@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use covenant_agent::xa::XaId;
 use covenant_codec::Audited;
-use covenant_losses::LossRecord;
+use covenant_losses::{LossRecord, Obstacle, Settling, Step, hazards};
 use covenant_proto::v1::loss_service_server::LossService;
 use covenant_proto::v1::*;
 use covenant_rules::coordinator::Order;
@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use tonic::{Code, Request, Response, Status};
 
 use crate::clock::unix_millis;
-use crate::databases::{Lookup, millis};
+use crate::databases::Lookup;
 use crate::driver::{Driver, Handle, Pending};
 use crate::grpc::operators::admin;
 use crate::grpc::{Rpc, page};
@@ -30,11 +30,8 @@ const MAX_ASKED: usize = 1_000;
 /// How long an agent may take to fetch a lookup and to answer it.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a settlement waits for an agent to store its mark.
-const MARK_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How often a settlement checks whether an agent has joined or reported.
-const REJOIN_PERIOD: Duration = Duration::from_millis(50);
+/// How often a settlement that waits asks for its next step.
+const PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) struct LossApi(pub(crate) Handle);
 
@@ -61,7 +58,9 @@ impl LossService for LossApi {
                 .losses
                 .open_from(from.clone())
                 .take(page::size(page_size) + 1);
-            let all = listed.cloned().chain(driver.hazards().map(|(_, loss)| loss));
+            let all = listed
+                .cloned()
+                .chain(hazards(&driver.machine).map(|(_, loss)| loss));
             let mut all = BTreeMap::from_iter(all.map(|one| ((one.id.clone(), one.database.clone()), one)));
             all.retain(|place, _| !matches!(&from, Bound::Excluded(after) if place <= after));
             let token = |one: &Loss| format!("{} {}", one.id, one.database);
@@ -82,22 +81,7 @@ impl LossService for LossApi {
             return Err(invalid("settlement", "give COMPLETED or REVERSED"));
         }
         check_count("ids", request.ids.len(), MAX_SETTLED)?;
-        let ids = BTreeSet::from_iter(request.ids);
-        wait_for_agents(&self.0, &ids).await?;
-        let named = ids.clone();
-        let found = self.0.call(move |driver| find(driver, &named)).await?;
-        let settled = BTreeSet::from_iter(found.iter().map(|(_, one)| one.id.clone()));
-        if !request.validate_only {
-            repair_keys(&self.0, &found, settlement, request.without_keys).await?;
-            let settle = move |driver: &mut Driver| settle(driver, &ids, settlement, &by);
-            let (forgetting, durable) = self.0.call(settle).await?;
-            for pending in forgetting {
-                pending.wait().await?;
-            }
-            durable.await;
-            wait_for_marks(&self.0, &found).await?;
-        }
-        let settled = settled.into_iter().collect();
+        let settled = settle(&self.0, Settling::new(request), settlement, by).await?;
         Ok(Response::new(SettleLossesResponse { settled }))
     }
 
@@ -153,181 +137,111 @@ async fn ask(handle: &Handle, name: Name, lookup: Lookup) -> Result<DatabaseEvid
     })
 }
 
-/// Gives the agents of databases that were just retired the time to join. Their inventories would otherwise find a copy
-/// from before the settlement, and list the losses again (A15).
-///
-/// A session alone does not show that. An agent whose inventory is older than the retirement is welcomed too, and leaves
-/// at once to take another. Only an agent that stays reports that it has no problem.
-async fn wait_for_agents(handle: &Handle, ids: &BTreeSet<String>) -> Result<(), Status> {
-    loop {
-        let ids = ids.clone();
-        let is_any_expected = move |driver: &mut Driver| {
-            let listed = ids.iter().flat_map(|id| driver.feed.losses.open_of(id));
-            let mut names = listed.filter_map(|one| Name::new(&one.database).ok());
-            Ok(names.any(|name| driver.databases.agents.is_just_retired(&name) && !driver.is_well(&name)))
-        };
-        if !handle.call(is_any_expected).await? {
-            return Ok(());
-        }
-        tokio::time::sleep(REJOIN_PERIOD).await;
-    }
-}
-
-/// Gives the agents that have no loss left the time to store their marks. Until they have, a restart or a dump would have
-/// the settled losses listed again (A15). Each sweep ends with a report, and the second one began after the settlement.
-async fn wait_for_marks(handle: &Handle, settled: &[Found]) -> Result<(), Status> {
-    let names = settled
-        .iter()
-        .filter_map(|(_, one)| Name::new(&one.database).ok());
-    let (mut waiting, until) = (BTreeSet::from_iter(names), Instant::now() + MARK_TIMEOUT);
-    let mut reports = BTreeMap::<Name, BTreeSet<_>>::new();
-    while !waiting.is_empty() && Instant::now() < until {
-        let look = move |driver: &mut Driver| {
-            let reported = |name: Name| {
-                let time = millis(driver.databases.agents.report(&name)?.summary.reported);
-                (driver.is_connected(&name) && !driver.feed.losses.has_open(&name)).then_some((name, time))
-            };
-            Ok(Vec::from_iter(waiting.into_iter().filter_map(reported)))
-        };
-        let is_due = |(name, time): (Name, _)| {
-            let seen = reports.entry(name.clone()).or_default();
-            seen.insert(time);
-            // The first report is from before the settlement.
-            (seen.len() < 3).then_some(name)
-        };
-        waiting = handle.call(look).await?.into_iter().filter_map(is_due).collect();
-        tokio::time::sleep(REJOIN_PERIOD * u32::from(!waiting.is_empty())).await;
-    }
-    Ok(())
-}
-
-/// A loss, with its attempt if it is a hazard.
-type Found = (Option<covenant_rules::Xid>, Loss);
-
-/// Finds the losses with these ids. It fails while an agent may still change their list.
-fn find(driver: &Driver, ids: &BTreeSet<String>) -> Result<Vec<Found>, Status> {
-    let listed = ids.iter().flat_map(|id| driver.feed.losses.open_of(id));
-    let hazards = driver.hazards().filter(|(_, one)| ids.contains(&one.id));
-    let mut found = Vec::from_iter(listed.map(|one| (None, one.clone())));
-    found.extend(hazards.map(|(xid, one)| (Some(xid), one)));
-    for name in found.iter().filter_map(|(_, one)| Name::new(&one.database).ok()) {
-        if !is_retired(driver, &name) && !driver.is_connected(&name) {
-            let why = format!(
-                "the agent of {name} has not joined, so its list may still change, and nothing was done. Start the agent. \
-                 If it is refused, accept this copy of the database with `covenant participant retire {name}`"
-            );
-            return Err(refusal::new(
-                Code::FailedPrecondition,
-                "DATABASE_UNAVAILABLE",
-                why,
-            ));
-        }
-    }
-    Ok(found)
-}
-
-fn is_retired(driver: &Driver, name: &Name) -> bool {
-    driver.identity(name).is_none() && driver.databases.agents.report(name).is_none()
-}
-
-/// Has the tables of keys say what the operator says, so that a retry neither doubles nor skips the work.
-async fn repair_keys(
+/// Carries out the steps of a settlement, and returns the ids that were on the list.
+async fn settle(
     handle: &Handle,
-    found: &[Found],
-    settlement: Settlement,
-    may_skip: bool,
-) -> Result<(), Status> {
-    let mut keys = BTreeMap::<Name, BTreeSet<_>>::new();
-    for (_, one) in found {
-        if let Ok(name) = Name::new(&one.key_database) {
-            keys.entry(name).or_default().insert((&one.key, &one.id));
-        }
-    }
-    for (name, keys) in keys {
-        let own = name.clone();
-        if handle.call(move |driver| Ok(is_retired(driver, &own))).await? {
-            if may_skip {
-                continue;
-            }
-            let why = format!(
-                "the agent of {name} has not joined since it was retired, so its keys cannot be corrected, and the losses stay \
-                 on the list. Start the agent, and run the command again. If that database is gone for good, add --without-keys"
-            );
-            return Err(refusal::new(
-                Code::FailedPrecondition,
-                "DATABASE_UNAVAILABLE",
-                why,
-            ));
-        }
-        let used = |(key, id): (&String, &String)| UsedKey {
-            key: key.clone(),
-            transaction_id: id.clone(),
+    mut command: Settling,
+    how: Settlement,
+    by: Operator,
+) -> Result<Vec<String>, Status> {
+    loop {
+        let by = by.clone();
+        let advance = move |driver: &mut Driver| {
+            let has_agent = |name: &Name| driver.databases.agents.report(name).is_some();
+            let step = driver
+                .databases
+                .losses
+                .settle(driver.facts(), &mut command, has_agent)
+                .map_err(refused)?;
+            let forgetting = match &step {
+                Step::Write(records) => write(driver, records, how, &by)?,
+                _ => Vec::new(),
+            };
+            Ok((command, step, forgetting, driver.losses_durable()))
         };
-        let mut lookup = Lookup::default();
-        *match settlement {
-            Settlement::Reversed => &mut lookup.delete,
-            Settlement::Completed | Settlement::Unspecified => &mut lookup.insert,
-        } = keys.into_iter().map(used).collect();
-        let DatabaseEvidence {
-            database, problem, ..
-        } = ask(handle, name, lookup).await?;
-        if !problem.is_empty() {
-            let why = format!(
-                "the keys in {database} could not be corrected, and the losses stay on the list: {problem}. Run the \
-                 command again"
-            );
-            return Err(refusal::new(
-                Code::FailedPrecondition,
-                "DATABASE_UNAVAILABLE",
-                why,
-            ));
+        let (next, step, forgetting, durable) = handle.call(advance).await?;
+        command = next;
+        match step {
+            Step::Wait => tokio::time::sleep(PAUSE).await,
+            Step::Correct(name, keys) => correct_keys(handle, name, keys, how).await?,
+            Step::Write(_) => {
+                for pending in forgetting {
+                    pending.wait().await?;
+                }
+                durable.await;
+            }
+            Step::Done(ids) => return Ok(ids),
         }
     }
-    Ok(())
 }
 
-/// Returns the results of forgetting the hazards, and a future that completes when all else is durable.
-fn settle(
+fn unavailable(why: String) -> Status {
+    refusal::new(Code::FailedPrecondition, "DATABASE_UNAVAILABLE", why)
+}
+
+fn refused(obstacle: Obstacle) -> Status {
+    unavailable(match obstacle {
+        Obstacle::Away(name) => format!(
+            "the agent of {name} has not joined, so its list may still change, and nothing was done. Start the agent. \
+             If it is refused, accept this copy of the database with `covenant participant retire {name}`"
+        ),
+        Obstacle::KeysAway(name) => format!(
+            "the agent of {name} has not joined since it was retired, so its keys cannot be corrected, and the losses stay \
+             on the list. Start the agent, and run the command again. If that database is gone for good, add --without-keys"
+        ),
+    })
+}
+
+async fn correct_keys(
+    handle: &Handle,
+    name: Name,
+    keys: Vec<UsedKey>,
+    how: Settlement,
+) -> Result<(), Status> {
+    let mut lookup = Lookup::default();
+    match how {
+        Settlement::Reversed => lookup.delete = keys,
+        Settlement::Completed | Settlement::Unspecified => lookup.insert = keys,
+    }
+    let DatabaseEvidence {
+        database, problem, ..
+    } = ask(handle, name, lookup).await?;
+    match problem.is_empty() {
+        true => Ok(()),
+        false => Err(unavailable(format!(
+            "the keys in {database} could not be corrected, and the losses stay on the list: {problem}. Run the \
+             command again"
+        ))),
+    }
+}
+
+/// Returns the results of forgetting the hazards.
+fn write(
     driver: &mut Driver,
-    ids: &BTreeSet<String>,
-    settlement: Settlement,
+    records: &[(Option<covenant_rules::Xid>, LossRecord)],
+    how: Settlement,
     by: &Operator,
-) -> Result<(Vec<Pending<()>>, impl Future<Output = ()> + use<>), Status> {
+) -> Result<Vec<Pending<()>>, Status> {
     driver.check_takes_work()?;
     let mut forgetting = Vec::new();
-    for (xid, loss) in find(driver, ids)? {
-        // The entry of a replaced log names no database.
+    for (xid, record) in records {
+        let Some(loss) = &record.loss else { continue };
         let participant = Name::new(&loss.database).ok();
         let entry = Audited {
             at: unix_millis(),
             by,
             order: "SettleLoss",
             transaction_id: TransactionId::new(&loss.id).ok().as_ref(),
-            xid,
+            xid: *xid,
             participants: participant.as_slice(),
             before: "LOST",
-            after: settlement.as_str_name().trim_start_matches("SETTLEMENT_"),
+            after: how.as_str_name().trim_start_matches("SETTLEMENT_"),
         }
         .encode();
-        // This is shown only if the loss is listed again.
-        let how = match settlement {
-            Settlement::Reversed => "undone and settled with --reversed",
-            Settlement::Completed | Settlement::Unspecified => "settled with --completed",
-        };
-        let detail = format!("it was {how} before this loss; check whether that correction is still there");
-        let record = LossRecord {
-            loss: Some(Loss { detail, ..loss }),
-            settled: true,
-            ..LossRecord::default()
-        };
-        driver.change_loss(record, Some(entry));
-        forgetting.extend(
-            xid.zip(participant)
-                .map(|(xid, participant)| driver.operate(Order::Forget { xid, participant }, by.clone())),
-        );
+        driver.change_loss(record.clone(), Some(entry));
+        if let Some((xid, participant)) = xid.zip(participant) {
+            forgetting.push(driver.operate(Order::Forget { xid, participant }, by.clone()));
+        }
     }
-    Ok((
-        forgetting,
-        driver.storage.journal.wait_durable(driver.feed.changed_at),
-    ))
+    Ok(forgetting)
 }

@@ -1,6 +1,7 @@
 //! ResourceService: checks a replica's scan of an XA resource, and waits for the fences that it causes.
 
 use covenant_codec::ids;
+use covenant_losses::Scan;
 use covenant_net::Peer;
 use covenant_proto::v1::resource_service_server::ResourceService;
 use covenant_proto::v1::{ScanResourceRequest, ScanResourceResponse};
@@ -14,9 +15,27 @@ use crate::driver::{Driver, Scanned};
 use crate::grpc::{Rpc, convert};
 use crate::refusal::invalid;
 
+const SCAN_HEADER: &str = "covenant-scan";
+
+/// Reads the header. A later library may add words.
+fn described(header: &str) -> Scan {
+    let value = |key| header.split(' ').find_map(|word| word.strip_prefix(key));
+    Scan {
+        address: line(value("at=").unwrap_or_default()),
+        after: value("after=").and_then(|text| text.parse().ok()),
+        is_last: value("last") == Some(""),
+        ..Scan::default()
+    }
+}
+
 #[tonic::async_trait]
 impl ResourceService for DatabaseApi {
     async fn scan_resource(&self, request: Request<ScanResourceRequest>) -> Rpc<ScanResourceResponse> {
+        let header = request
+            .metadata()
+            .get(SCAN_HEADER)
+            .and_then(|text| text.to_str().ok());
+        let described = described(header.unwrap_or_default());
         let (peer, ScanResourceRequest { resource, scan }) = (Peer::of(&request), request.into_inner());
         let name = convert::name("resource", &resource)?;
         peer.require_database(name.as_str())?;
@@ -54,7 +73,7 @@ impl ResourceService for DatabaseApi {
             });
         }
         let answer = move |driver: &mut Driver| {
-            let instructions = is_scan.then(|| driver.answer_scan(&name, answered));
+            let instructions = is_scan.then(|| driver.answer_scan(&name, described, answered));
             Ok(ScanResourceResponse {
                 log: Some(ids::lineage(driver.machine.lineage())),
                 now: Some(timestamp(unix_millis())),

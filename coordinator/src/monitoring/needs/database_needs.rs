@@ -6,7 +6,7 @@ use covenant_rules::{Millis, Name, TransactionId, UnixMillis};
 use tokio::time::Instant;
 
 use super::Needs;
-use crate::databases::{self, DatabaseBranch, Resource, State};
+use crate::databases::{self, DatabaseBranch, State};
 use crate::driver::Driver;
 
 /// The most needs of each code that are listed for databases, so that they leave room for the others.
@@ -19,15 +19,20 @@ impl Needs {
     pub(super) fn of_databases(&mut self, driver: &Driver, now: UnixMillis, too_long_ms: Millis) {
         for (name, report) in driver.databases.agents.reports_from(None) {
             let (is_connected, resource) = (driver.is_attended(name), driver.resource(name));
-            if let Some(age) = resource.map(Resource::unscanned_for)
+            if let Some((age, address)) = driver.unscanned(name)
                 && age.as_millis() > too_long_ms.max(GRACE_MS).into()
             {
-                let detail = || {
-                    format!(
+                let detail = || match address.filter(|_| is_connected) {
+                    Some(address) => format!(
+                        "no replica has scanned the resource manager at {address} for {} s, and the scans under this name \
+                         reach another address. Start its application, and give each resource manager its own name",
+                        age.as_secs()
+                    ),
+                    None => format!(
                         "no replica has scanned this XA resource for {} s, so its prepared branches stay as they are. \
                          Start the application before their outcomes expire",
                         age.as_secs()
-                    )
+                    ),
                 };
                 self.add_of_database("RESOURCE_NOT_SCANNED", detail, name, "");
             }

@@ -295,7 +295,7 @@ impl Needs {
                  backup; it is not allowed to join";
             add("STATE_ROLLED_BACK", detail);
         }
-        if view.exchanged && driver.databases.whole_copies.get(name) != Some(&view.lineage) {
+        if view.exchanged && driver.databases.losses.whole_copy(name) != Some(view.lineage) {
             let detail = "another data directory or database took its name, and lacks the earlier \
                  transactions; if that is a mistake, stop the participant now";
             add("LINEAGE_CHANGED", detail);

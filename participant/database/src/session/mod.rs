@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::time::Duration;
 
+use covenant_agent::joining::Joining;
 use covenant_agent::xa::{self, XaId};
 use covenant_agent::{Agent, Answer, BranchId, Effect, Event, Task};
 use covenant_codec::{frame, ids};
@@ -34,7 +35,7 @@ use crate::joining::Joined;
 use crate::report::Reporter;
 use crate::{Database, Error};
 use commits::Commits;
-use progress::Progress;
+use progress::Writer;
 use requests::{Lane, Queue};
 use sweeps::Sweeps;
 use work::{Scan, Work};
@@ -95,12 +96,12 @@ struct Session<'a> {
     logged: Option<Instant>,
 }
 
-/// Runs a session until it fails. `seen` gets the highest position of the coordinator's log.
+/// Runs a session until it fails. `memory` gets the highest position of the coordinator's log.
 pub(crate) async fn run(
     joined: Joined,
     (database, coordinator): (&Database, &Coordinator),
     activity: &Activity,
-    seen: &mut Option<(Lineage, Lsn)>,
+    memory: &mut Joining,
     reporter: &mut Reporter,
     commands: &mut mpsc::Receiver<Command>,
 ) -> Error {
@@ -108,14 +109,8 @@ pub(crate) async fn run(
         (database, coordinator),
         joined.tables,
         (
-            Progress::new(
-                joined.tables,
-                joined.identity,
-                joined.start,
-                joined.proven,
-                joined.max_silence,
-            ),
-            joined.other_logs,
+            Writer::new(joined.tables, joined.progress, joined.max_silence),
+            joined.has_other_logs,
         ),
         (joined.connection, joined.instance),
     );
@@ -130,7 +125,7 @@ pub(crate) async fn run(
         lanes: Default::default(),
         to_promise: Floor::default(),
         // In MariaDB an OK proves nothing.
-        commits: Commits::new(joined.answers_early && database.mysql().is_none()),
+        commits: Commits::new(joined.stream.answers_early && database.mysql().is_none()),
         lists: BTreeMap::new(),
         fetching: BTreeSet::new(),
         unsent: Vec::new(),
@@ -141,14 +136,16 @@ pub(crate) async fn run(
     };
     let (log, former) = (joined.tables.log, joined.former);
     session.step(Event::Welcome { log, former });
-    session.step(Event::LowWater(joined.start.marks.low_water));
+    session.step(Event::LowWater(work.progress.stored().low_water));
     let Err(error) = session
-        .run(joined.first, joined.inbound, &joined.outbound, commands)
+        .run(
+            joined.stream.first,
+            joined.stream.inbound,
+            &joined.stream.outbound,
+            commands,
+        )
         .await;
-    let earlier = seen
-        .filter(|(of, _)| *of == log)
-        .map_or(0, |(_, position)| position);
-    *seen = Some((log, session.position.max(earlier)));
+    memory.note_position(log, session.position);
     error
 }
 
@@ -199,7 +196,9 @@ impl<'a> Session<'a> {
     fn step(&mut self, event: Event) {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
-            for effect in self.machine.step(event) {
+            let effects = self.machine.step(event);
+            self.work.progress.rules().note_proven(self.machine.take_proven());
+            for effect in effects {
                 match effect {
                     Effect::Send(message) => {
                         if let ToCoordinator::Vote(xid, Vote::No(_)) = &message {

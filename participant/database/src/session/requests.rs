@@ -67,7 +67,9 @@ impl Session<'_> {
                     .push((task, Vec::new()));
             }
             Request::Finish(decision, branches) => self.finish(task, decision, branches),
-            Request::DeleteProofs(_, mark, branches) => {
+            Request::DeleteProofs(_, mark, mut branches) => {
+                // The partners' rows then say how far the deletion has come.
+                branches.sort_by_cached_key(|branch| self.machine.proven().get(branch).copied());
                 self.start(
                     work.delete_proofs(self.progress(mark), branches)
                         .map(move |result| one(task, result)),

@@ -9,6 +9,7 @@ use covenant_proto::v1::{ServeStampsRequest, ServeStampsResponse};
 use covenant_rules::{Lineage, UnixMillis};
 use tokio::sync::mpsc;
 
+use super::progress::Step;
 use super::work::Work;
 use crate::Error;
 use crate::connection::Connection;
@@ -88,7 +89,7 @@ impl Work<'_> {
                 .concat();
             ids.retain(|id| logs.contains(&format!("{:032x}", id.branch.log.0)));
         }
-        self.progress.check_not_restored(connection).await?;
+        self.progress.store(connection, Step::default()).await?;
         self.tables.stamp(connection, stamp).await?;
         Ok(ids.iter().map(ToString::to_string).collect())
     }

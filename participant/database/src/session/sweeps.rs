@@ -73,7 +73,8 @@ impl Session<'_> {
         let sweeps = &mut self.sweeps;
         (sweeps.count, sweeps.now) = (sweeps.count + 1, now);
         let is_thorough = sweeps.count.is_multiple_of(SWEEPS_PER_THOROUGH_ONE);
-        let (position, mark) = *self.work.progress.stored();
+        let stored = self.work.progress.stored();
+        let (position, mark) = (stored.position, stored.low_water);
         // The mark of an idle database is stored too, because the next inventory reads all commits above it.
         let has_advanced =
             position < self.position || (mark < sweeps.low_water && (is_thorough || sweeps.count == 1));
@@ -81,7 +82,7 @@ impl Session<'_> {
         let is_brief = !is_thorough && !has_advanced && self.activity.is_idle();
         Sweep {
             now,
-            progress: has_advanced.then(|| self.progress(sweeps.low_water)),
+            progress: self.progress(if has_advanced { sweeps.low_water } else { mark }),
             is_brief,
             checks: is_thorough,
             proofs: sweeps.proofs_to_read(is_thorough).filter(|_| !is_brief),
@@ -90,15 +91,10 @@ impl Session<'_> {
 
     /// The step that raises the stored mark to `low_water`.
     pub(super) fn progress(&self, low_water: Floor) -> Step {
-        let (log, (_, stored)) = (self.work.tables.log, *self.work.progress.stored());
-        let all = self.machine.proven().iter().filter(|_| stored < low_water);
-        let passed =
-            all.filter(|(_, xid)| xid.lineage == log && xid.is_below(low_water) && !xid.is_below(stored));
         Step {
             now: self.sweeps.now,
             position: self.position,
             low_water,
-            proven: passed.map(|(branch, xid)| (branch.clone(), *xid)).collect(),
         }
     }
 

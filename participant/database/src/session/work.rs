@@ -2,15 +2,16 @@
 //!
 //! It checks that the database was not restored before it votes, and at each sweep.
 
+use covenant_agent::progress::{MAX_RELEASED, Release};
 use covenant_agent::xa::XaId;
 use covenant_agent::{Answer, BranchId, Marks, Task};
-use covenant_proto::v1::{BranchResolution, OtherLog};
+use covenant_proto::v1::BranchResolution;
 use covenant_rules::{Decision, Floor, Lineage, UnixMillis, Xid};
 use tokio::sync::Semaphore;
 
 use super::health::Health;
 use super::pool::{MAX_CONNECTIONS, Pool};
-use super::progress::{Progress, Step};
+use super::progress::{Step, Writer};
 use crate::connection::Connection;
 use crate::coordinator::Coordinator;
 use crate::prepared::Prepared;
@@ -29,7 +30,7 @@ pub(super) type Batch = Vec<(Task, Vec<BranchId>)>;
 /// What one sweep does in the database, besides listing the prepared transactions.
 pub(super) struct Sweep {
     pub(super) now: UnixMillis,
-    pub(super) progress: Option<Step>,
+    pub(super) progress: Step,
     /// Whether it does nothing else.
     pub(super) is_brief: bool,
     pub(super) checks: bool,
@@ -49,9 +50,9 @@ pub(super) struct Work<'a> {
     database: &'a Database,
     pub(super) tables: Tables,
     pub(super) health: Health,
-    pub(super) progress: Progress,
-    /// The marks of other logs when the session began.
-    other_logs: Vec<OtherLog>,
+    pub(super) progress: Writer,
+    /// Whether the database had marks of other logs when the session began.
+    has_other_logs: bool,
     instance: Vec<Vec<String>>,
     pool: Pool,
     writers: Semaphore,
@@ -62,7 +63,7 @@ impl<'a> Work<'a> {
     pub(super) fn new(
         (database, coordinator): (&'a Database, &'a Coordinator),
         tables: Tables,
-        (progress, other_logs): (Progress, Vec<OtherLog>),
+        (progress, has_other_logs): (Writer, bool),
         (connection, instance): (Connection, Vec<Vec<String>>),
     ) -> Self {
         Self {
@@ -71,7 +72,7 @@ impl<'a> Work<'a> {
             tables,
             health: Health::default(),
             progress,
-            other_logs,
+            has_other_logs,
             instance,
             pool: Pool::new(connection),
             writers: Semaphore::new(MAX_WRITERS),
@@ -114,7 +115,7 @@ impl<'a> Work<'a> {
     }
 
     pub(super) async fn list_prepared(&self, batch: &Batch) -> Result<Vec<Answer>, Error> {
-        let (branches, stored) = (flat(batch), *self.progress.stored());
+        let (branches, stored) = (flat(batch), self.progress.stored());
         let has_vote = batch.iter().any(|(task, _)| matches!(task, Task::Vote(_)));
         let list = async |connection: &mut Connection| {
             if !has_vote {
@@ -122,7 +123,7 @@ impl<'a> Work<'a> {
             }
             let (start, states) = self.tables.look(connection, &branches).await?;
             // After a restore, a branch may have claimed a key that was used before.
-            self.progress.check_marks(stored, start)?;
+            stored.check(start)?;
             // PREPARE TRANSACTION also succeeds if its wait for a standby is cancelled, and not every driver shows that.
             if connection.has_standbys() && states.iter().any(Option::is_some) {
                 self.tables.wait_for_standbys(connection).await?;
@@ -146,12 +147,14 @@ impl<'a> Work<'a> {
     /// All branches of the batch belong to `log`.
     pub(super) async fn read_proofs(&self, log: Lineage, batch: &Batch) -> Result<Vec<Answer>, Error> {
         let (tables, branches) = (Tables { log, ..self.tables }, flat(batch));
-        let (_, stored) = *self.progress.stored();
+        let stored = self.progress.stored();
         let (found, marks) = self
             .pool
             .with(async |connection| tables.proofs(connection, &branches).await)
             .await?;
-        Error::unless_unchanged(log != self.tables.log || marks.low_water >= stored)?;
+        if log == self.tables.log {
+            stored.check_marks(marks)?;
+        }
         let mut found = found.into_iter();
         let answer = |(_, branches): &(Task, Vec<BranchId>)| Answer::Proofs {
             found: branches
@@ -167,7 +170,7 @@ impl<'a> Work<'a> {
     pub(super) async fn promise(&self, mark: Floor) -> Result<(), Error> {
         self.write(async |connection| {
             self.tables
-                .promise(connection, self.progress.incarnation, mark)
+                .promise(connection, self.progress.stored().incarnation, mark)
                 .await
         })
         .await
@@ -187,44 +190,67 @@ impl<'a> Work<'a> {
     /// Commits a branch of the session's log, and reads its proof in the same round trip. Returns whether the branch is
     /// certainly no longer prepared, and then perhaps the answer about its proof.
     pub(super) async fn commit_and_read(&self, branch: BranchId) -> Result<(bool, Option<Answer>), Error> {
-        let (found, (_, stored)) = (vec![branch.clone()], *self.progress.stored());
+        let (found, stored) = (vec![branch.clone()], self.progress.stored());
         let commit =
             async |connection: &mut Connection| self.tables.commit_and_read(connection, branch).await;
         let (is_gone, marks) = self.write(commit).await?;
-        Error::unless_unchanged(marks.is_none_or(|marks| marks.low_water >= stored))?;
+        marks.map_or(Ok(()), |marks| stored.check_marks(marks))?;
         Ok((is_gone, marks.map(|marks| Answer::Proofs { found, marks })))
     }
 
-    /// Keeps the proofs of unfinished transactions. If the log is lost, they show how to decide the other branches.
+    /// Stores the step's mark, and deletes the proofs below it that are no longer evidence (A10).
     pub(super) async fn delete_proofs(&self, step: Step, branches: Vec<BranchId>) -> Result<Answer, Error> {
-        let unfinished = self.coordinator.unfinished().await?;
-        let is_kept = |one: &BranchId| unfinished.contains(one.transaction_id.as_str());
-        let (mut found, mut finished): (Vec<_>, Vec<_>) = branches.into_iter().partition(is_kept);
-        let delete = async |connection: &mut Connection| {
-            let is_stored = self.progress.store(connection, &step).await?;
-            if is_stored {
-                self.progress.delete_proofs(connection, &finished).await?;
-            }
-            Ok::<_, Error>(is_stored)
-        };
-        if !finished.is_empty() && !self.write(delete).await? {
-            found.append(&mut finished);
-        }
+        self.write(async |connection| self.progress.store(connection, step).await)
+            .await?;
+        let found = self.release(&branches, Some(step.low_water)).await?;
         let marks = Marks::default();
         Ok(Answer::Proofs { found, marks })
     }
 
+    /// Deletes what the coordinator releases, and returns the proofs that are kept.
+    async fn release(
+        &self,
+        branches: &[BranchId],
+        proven_below: Option<Floor>,
+    ) -> Result<Vec<BranchId>, Error> {
+        let (stored, mut kept, mut unfinished) = (self.progress.stored(), Vec::new(), None);
+        if !self.progress.rules().has_partners() {
+            unfinished = Some(self.coordinator.unfinished().await?);
+        }
+        for asked in branches.chunks(MAX_RELEASED) {
+            let release = match &unfinished {
+                Some(ids) => Release::of_unfinished(asked, |id| ids.contains(id)),
+                None => {
+                    self.coordinator
+                        .release(stored.low_water, &self.tables.ids(asked))
+                        .await?
+                }
+            };
+            let [deleted, rest] = release.split(asked, stored, proven_below);
+            kept.extend(rest);
+            if !deleted.is_empty() {
+                let delete = async |connection: &mut Connection| {
+                    connection.delete_proofs(&self.tables.ids(&deleted)).await?;
+                    self.tables.add_partners(connection, &release.partners).await
+                };
+                self.write(async |connection| self.progress.guarded(connection, delete).await)
+                    .await?;
+            }
+        }
+        Ok(kept)
+    }
+
     pub(super) async fn scan(&self, sweep: Sweep) -> Result<Scan, Error> {
+        let leftovers = self.progress.rules().leftovers(sweep.now);
         let scan = async |connection: &mut Connection| {
             if sweep.checks {
                 connection.check_again(self.database).await?;
-                other_logs::report_changes(connection, self.coordinator, self.tables, &self.other_logs)
-                    .await?;
             }
-            match &sweep.progress {
-                Some(step) => drop(self.progress.store(connection, step).await?),
-                None if sweep.is_brief => {}
-                None => self.progress.check_not_restored(connection).await?,
+            if !sweep.is_brief {
+                self.progress.store(connection, sweep.progress).await?;
+            }
+            if sweep.checks && self.has_other_logs {
+                self.close_other_logs(connection).await?;
             }
             // The proofs are read last, because another session may be committing a branch now.
             let (now, prepared) = (sweep.now, connection.all_prepared().await?);
@@ -243,14 +269,33 @@ impl<'a> Work<'a> {
                     );
                 }
             }
-            Ok(Scan {
+            Ok::<_, Error>(Scan {
                 now,
                 prepared,
                 overdue_proofs,
             })
         };
-        let _turn = self.writers.acquire().await;
-        self.pool.with_oldest(scan).await
+        let turn = self.writers.acquire().await;
+        let scan = self.pool.with_oldest(scan).await?;
+        drop(turn);
+        if !leftovers.is_empty() {
+            match self.release(&leftovers, None).await {
+                // The next sweep tries again.
+                Err(Error::Statement(_) | Error::Coordinator(_) | Error::Refused(_)) => {}
+                kept => self.progress.rules().keep_leftovers(kept?),
+            }
+        }
+        Ok(scan)
+    }
+
+    async fn close_other_logs(&self, connection: &mut Connection) -> Result<(), Error> {
+        let servers = (self.database, self.coordinator);
+        for (log, stored) in other_logs::report_again(connection, servers, self.tables).await? {
+            let tables = Tables { log, ..self.tables };
+            let close = async |connection: &mut Connection| tables.close(connection, stored).await;
+            self.progress.guarded(connection, close).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn judge(&self, branch: BranchId, fence: bool) -> Result<Answer, Error> {

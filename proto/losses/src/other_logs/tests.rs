@@ -3,6 +3,7 @@
 use std::ops::Bound;
 
 use super::*;
+use crate::time::millis;
 
 const LOG: Lineage = Lineage(7 << 64);
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use covenant_database::{Database, Handle, Route, State};
 use covenant_kit::secrets;
-use covenant_rules::Name;
+use covenant_rules::{Lineage, Name};
 use tokio::sync::watch;
 
 use crate::exit::Failure;
@@ -22,6 +22,19 @@ pub(crate) struct AgentArgs {
     /// Do not read the databases' lock waits. A deadlock across databases then ends only by a lock timeout.
     #[arg(long)]
     no_deadlock_detection: bool,
+    /// The lineage of another coordinator that uses the same databases, so that its log is not taken for a lost one.
+    /// `covenant status -o json` shows it there. May be repeated.
+    #[arg(long, value_name = "LINEAGE", value_parser = lineage, value_delimiter = ',')]
+    shared_with: Vec<Lineage>,
+}
+
+fn lineage(text: &str) -> Result<Lineage, &'static str> {
+    let digits = text.trim().replace('-', "");
+    let is_whole = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let value = u128::from_str_radix(&digits, 16).ok().filter(|_| is_whole);
+    value
+        .map(Lineage)
+        .ok_or("give the whole `lineage` from the other coordinator's `covenant status -o json`")
 }
 
 /// The databases that were named.
@@ -31,8 +44,10 @@ impl Databases {
     /// As [`Databases::named`], for agents.
     pub(crate) fn read(arguments: &[String], options: &AgentArgs) -> Result<Self, Failure> {
         let all = Self::named(arguments)?.0.into_iter();
-        let set =
-            |(name, one): (Name, Database)| (name, one.detecting_deadlocks(!options.no_deadlock_detection));
+        let set = |(name, one): (Name, Database)| {
+            let one = one.detecting_deadlocks(!options.no_deadlock_detection);
+            (name, one.shared_with(options.shared_with.clone()))
+        };
         Ok(Self(all.map(set).collect()))
     }
 

@@ -50,6 +50,8 @@ public final class CovenantClient implements AutoCloseable {
       Metadata.Key.of("covenant-presumption", Metadata.ASCII_STRING_MARSHALLER);
   private static final Metadata.Key<String> PROGRAM =
       Metadata.Key.of("covenant-program", Metadata.ASCII_STRING_MARSHALLER);
+  private static final Metadata.Key<String> SCAN =
+      Metadata.Key.of("covenant-scan", Metadata.ASCII_STRING_MARSHALLER);
 
   private final Link link;
   private final Duration timeout;
@@ -244,6 +246,22 @@ public final class CovenantClient implements AutoCloseable {
    */
   public ScanResourceResponse scanResource(ScanResourceRequest request, Duration timeout) {
     return link.ask(ResourceServiceGrpc.getScanResourceMethod(), request, Bounds.nanos(timeout));
+  }
+
+  /**
+   * As {@link #scanResource(ScanResourceRequest, Duration)}, with the header that describes the
+   * scan.
+   *
+   * @param description printable ASCII, as resource.proto specifies it
+   */
+  public ScanResourceResponse scanResource(
+      ScanResourceRequest request, String description, Duration timeout) {
+    Metadata headers = new Metadata();
+    headers.put(SCAN, description);
+    var method = ResourceServiceGrpc.getScanResourceMethod();
+    return link.ask(
+        (connection, until) -> connection.unary(method, request, headers, until),
+        Bounds.nanos(timeout));
   }
 
   /** As {@link #scanResource}, but it does not repeat a call that fails. */

@@ -49,7 +49,8 @@ public final class Covenant implements AutoCloseable {
    * @param connections the data source from which the pool takes its connections
    */
   public CovenantDataSource dataSource(String name, DataSource pool, XaConnections connections) {
-    return addDatabase(name, pool, new CovenantResource(checkName(name), connections::link, setup));
+    var resource = new CovenantResource(checkName(name), connections::url, connections::link, setup);
+    return addDatabase(name, pool, resource);
   }
 
   private synchronized CovenantDataSource addDatabase(
@@ -79,9 +80,21 @@ public final class Covenant implements AutoCloseable {
    * @param name the same in all replicas, and that of no other resource manager or participant
    */
   public synchronized CovenantResource resource(String name, CovenantResource.Connector connector) {
+    return resource(name, "", connector);
+  }
+
+  /**
+   * As {@link #resource(String, CovenantResource.Connector)}. With the URL, the coordinator notices
+   * if another resource manager has the same name, and only that one is still scanned.
+   *
+   * @param url only its hosts and ports are sent
+   */
+  public synchronized CovenantResource resource(
+      String name, String url, CovenantResource.Connector connector) {
     checkFree(checkName(name));
-    return register(
-        new CovenantResource(name, Objects.requireNonNull(connector, "connector"), setup));
+    Objects.requireNonNull(url, "url");
+    Objects.requireNonNull(connector, "connector");
+    return register(new CovenantResource(name, () -> url, connector, setup));
   }
 
   private CovenantResource register(CovenantResource resource) {

@@ -1,6 +1,7 @@
 package covenant.jta;
 
 import java.util.Objects;
+import java.util.function.Supplier;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
 import javax.transaction.xa.Xid;
@@ -25,10 +26,10 @@ public final class CovenantResource {
 
   private final String name;
 
-  CovenantResource(String name, Connector connector, Setup setup) {
+  CovenantResource(String name, Supplier<String> url, Connector connector, Setup setup) {
     this.name = name;
     this.tag = Global.tag(name);
-    this.recovery = new Recovery(name, connector, setup);
+    this.recovery = new Recovery(name, url, connector, setup);
   }
 
   /** The name under which the coordinator and its operators know it. */

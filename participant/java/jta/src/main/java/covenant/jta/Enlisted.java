@@ -121,7 +121,7 @@ final class Enlisted {
       }
       phase = Phase.DONE;
       if (what == Heuristic.HEURISTIC_MIXED || what == Heuristic.HEURISTIC_HAZARD) {
-        resource.recovery.note(id, e);
+        resource.recovery.note(id, e, true);
         throw new HeuristicMixedException(said + ", and only a part may have taken effect");
       }
       if (!XaErrors.isRollback(e)) {

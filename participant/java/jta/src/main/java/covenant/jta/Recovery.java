@@ -19,6 +19,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Supplier;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
 import javax.transaction.xa.Xid;
@@ -34,15 +35,33 @@ final class Recovery {
   private static final Duration SHORT_PERIOD = Duration.ofMillis(100);
 
   private static final Duration ANSWER_TIMEOUT = Duration.ofSeconds(5);
+  private static final Duration STOP_TIMEOUT = Duration.ofSeconds(1);
   private static final int MAX_LISTED = 1_000;
 
-  /** The last failure to finish a branch. */
-  private record Note(Xid xid, Exception error) {}
+  /**
+   * The last failure to finish a branch. By X/Open, XAER_RMERR from a commit means a rollback, but
+   * drivers also give it for failures that pass. So it is doubtful until the next listing.
+   */
+  private record Note(Xid xid, Exception error, boolean isDoubtful) {
+    /** What is left of it after a listing that began later; null if nothing is. */
+    Note after(boolean isListed) {
+      if (isListed || XaErrors.heuristic(error) != null) {
+        return new Note(xid, error, false);
+      }
+      if (!isDoubtful) {
+        return null;
+      }
+      var hazard = new XAException("it is gone after a commit failed: " + XaErrors.describe(error));
+      hazard.errorCode = XAException.XA_HEURHAZ;
+      return new Note(xid, hazard, false);
+    }
+  }
 
   /** A prepared branch whose own connection waits for its end, and what frees that connection. */
   private record Held(Enlisted branch, Runnable release) {}
 
   private final String name;
+  private final Supplier<String> url;
   private final Setup setup;
   private final ScanConnection connection;
   private final Thread thread;
@@ -60,8 +79,12 @@ final class Recovery {
   /** What was logged last; null while the scans work. */
   private String problem;
 
-  Recovery(String name, CovenantResource.Connector connector, Setup setup) {
+  /** The coordinator's clock in its last answer; 0 before the first. */
+  private long answered;
+
+  Recovery(String name, Supplier<String> url, CovenantResource.Connector connector, Setup setup) {
     this.name = name;
+    this.url = url;
     this.setup = setup;
     this.connector = connector;
     this.connection = new ScanConnection(connector);
@@ -74,6 +97,11 @@ final class Recovery {
 
   void stop() {
     thread.interrupt();
+    try {
+      thread.join(STOP_TIMEOUT.toMillis());
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
+    }
   }
 
   void hurry() {
@@ -118,18 +146,22 @@ final class Recovery {
     held.put(branch.id.toString(), new Held(branch, release));
   }
 
-  void note(Xid xid, Exception error) {
+  void note(Xid xid, Exception error, boolean commits) {
+    boolean isDoubtful = commits && XaErrors.has(error, XAException.XAER_RMERR);
     if (XaErrors.heuristic(error) != null) {
       String what = "{0} has ended the branch {1} by a heuristic decision: {2}";
       Background.LOG.log(WARNING, what, name, XaId.textOf(xid), XaErrors.describe(error));
-    } else if (notes.size() >= MAX_LISTED) {
+    } else if (!isDoubtful && notes.size() >= MAX_LISTED) {
       return;
     }
-    // A later error must not hide a heuristic decision.
+    // A later error must not hide a heuristic decision, or a doubt.
     notes.merge(
         XaId.textOf(xid),
-        new Note(xid, error),
-        (old, next) -> XaErrors.heuristic(old.error) == null ? next : old);
+        new Note(xid, error, isDoubtful),
+        (old, next) ->
+            XaErrors.heuristic(old.error) == null
+                ? new Note(xid, error, old.isDoubtful || isDoubtful)
+                : old);
   }
 
   /** Commits or rolls back. Returns null if the branch has ended in that way, or else the error. */
@@ -140,17 +172,25 @@ final class Recovery {
       } else {
         xa.rollback(xid);
       }
+      dropDoubt(xid);
       return null;
     } catch (XAException | RuntimeException e) {
       Heuristic due = commits ? Heuristic.HEURISTIC_COMMIT : Heuristic.HEURISTIC_ABORT;
       if (XaErrors.heuristic(e) != due) {
-        note(xid, e);
+        note(xid, e, commits);
         return e;
       }
+      dropDoubt(xid);
       if (!XaErrors.isRollback(e)) {
         forget(xa, xid);
       }
       return null;
+    }
+  }
+
+  private void dropDoubt(Xid xid) {
+    if (!notes.isEmpty()) {
+      notes.computeIfPresent(XaId.textOf(xid), (id, old) -> old.after(true));
     }
   }
 
@@ -175,7 +215,23 @@ final class Recovery {
         }
       }
     } catch (InterruptedException e) {
+      reportLast();
       connection.drop();
+    }
+  }
+
+  /** Tells the coordinator what this replica leaves behind, so that nobody waits for its scans. */
+  private void reportLast() {
+    if (answered == 0 || !connection.isOpen()) {
+      return;
+    }
+    try {
+      var request = ScanResourceRequest.newBuilder().setResource(name);
+      answered = millis(setup.client.scanResourceOnce(request.build(), STOP_TIMEOUT));
+      request.setScan(report(listWithNotes(connection.resource()).keySet()));
+      setup.client.scanResource(request.build(), description() + " last", STOP_TIMEOUT);
+    } catch (Exception e) {
+      Background.LOG.log(DEBUG, "the coordinator did not hear of the last scan", e);
     }
   }
 
@@ -214,20 +270,16 @@ final class Recovery {
     problem = now;
   }
 
-  /** Returns the ids that it was told to finish. */
-  private Set<String> scan() throws Exception {
+  private Map<String, Xid> listWithNotes(XAResource xa) throws Exception {
     // Only what was prepared before the listing can be missed in it.
-    List<String> known = new ArrayList<>(held.keySet());
-    known.addAll(notes.keySet());
-    XAResource xa = connection.resource();
+    List<String> waiting = new ArrayList<>(held.keySet());
+    Map<String, Note> earlier = new HashMap<>(notes);
     Map<String, Xid> listed = connection.call("recover()", () -> list(xa));
-    for (String id : known) {
-      if (!listed.containsKey(id)) {
-        release(id);
-        notes.computeIfPresent(
-            id, (key, old) -> XaErrors.heuristic(old.error) == null ? null : old);
-      }
-    }
+    waiting.stream().filter(id -> !listed.containsKey(id)).forEach(this::release);
+    earlier.forEach(
+        (id, note) ->
+            notes.computeIfPresent(
+                id, (key, now) -> now.equals(note) ? note.after(listed.containsKey(id)) : now));
     // Some resources do not list a branch that they have rolled back by themselves.
     notes.forEach(
         (id, note) -> {
@@ -235,6 +287,13 @@ final class Recovery {
             listed.putIfAbsent(id, note.xid);
           }
         });
+    return listed;
+  }
+
+  /** Returns the ids that it was told to finish. */
+  private Set<String> scan() throws Exception {
+    XAResource xa = connection.resource();
+    Map<String, Xid> listed = listWithNotes(xa);
     ScanResourceResponse answer = ask(report(listed.keySet()));
     Map<String, Boolean> commits = new HashMap<>();
     answer.getCommitList().forEach(id -> commits.put(id, true));
@@ -296,10 +355,19 @@ final class Recovery {
 
   private ScanResourceResponse ask(ResourceScan.Builder scan) {
     var request = ScanResourceRequest.newBuilder().setResource(name).setScan(scan).build();
-    ScanResourceResponse answer = setup.client.scanResource(request, ANSWER_TIMEOUT);
+    ScanResourceResponse answer = setup.client.scanResource(request, description(), ANSWER_TIMEOUT);
+    answered = millis(answer);
     // So an idle listener, which needs an XA id for every poll, never has to ask.
     setup.directory.keep(name, answer);
     return answer;
+  }
+
+  private String description() {
+    return "at=" + Addresses.of(url.get()) + " after=" + answered;
+  }
+
+  private static long millis(ScanResourceResponse answer) {
+    return answer.getNow().getSeconds() * 1_000 + answer.getNow().getNanos() / 1_000_000;
   }
 
   private void finishListed(XAResource xa, Xid xid, boolean commits) throws Exception {

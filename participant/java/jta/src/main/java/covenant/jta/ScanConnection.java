@@ -31,6 +31,10 @@ final class ScanConnection {
     this.connector = connector;
   }
 
+  boolean isOpen() {
+    return link != null;
+  }
+
   /** Connects unless it is connected. */
   XAResource resource() throws Exception {
     if (link == null) {

@@ -22,6 +22,9 @@ import javax.transaction.xa.XAResource;
 public final class XaConnections implements DataSource {
   private final XADataSource source;
 
+  /** That of the first connection. A driver may name another server after a failover. */
+  private volatile String url;
+
   /** Nothing connects before the pool asks. */
   public XaConnections(XADataSource source) {
     this.source = Objects.requireNonNull(source, "source");
@@ -29,7 +32,14 @@ public final class XaConnections implements DataSource {
 
   CovenantResource.Link link() throws SQLException {
     Physical open = new Physical(source.getXAConnection());
+    if (url == null) {
+      url = open.url();
+    }
     return new CovenantResource.Link(open.resource, open::close);
+  }
+
+  String url() {
+    return Objects.requireNonNullElse(url, "");
   }
 
   @Override
@@ -64,6 +74,14 @@ public final class XaConnections implements DataSource {
       } catch (SQLException | RuntimeException e) {
         connection.close();
         throw e;
+      }
+    }
+
+    private String url() {
+      try {
+        return logical.getMetaData().getURL();
+      } catch (SQLException | RuntimeException e) {
+        return null;
       }
     }
 

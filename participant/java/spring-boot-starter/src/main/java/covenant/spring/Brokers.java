@@ -25,6 +25,7 @@ import org.springframework.boot.context.properties.bind.handler.NoUnboundElement
 import org.springframework.boot.context.properties.source.UnboundElementsSourceFilter;
 import org.springframework.boot.jms.XAConnectionFactoryWrapper;
 import org.springframework.context.ApplicationContext;
+import org.springframework.util.ClassUtils;
 import org.springframework.util.function.SingletonSupplier;
 
 /**
@@ -109,7 +110,22 @@ public final class Brokers
 
   private CovenantResource register(String name, XAConnectionFactory xa) {
     var own = (XAConnectionFactory) unguarded(xa);
-    return covenant.resource(name, () -> link(own.createXAConnection()));
+    return covenant.resource(name, urlOf(own), () -> link(own.createXAConnection()));
+  }
+
+  /** JMS has no way to ask. These are the public getters of ActiveMQ Classic and of Artemis. */
+  static String urlOf(Object factory) {
+    for (String name : List.of("getBrokerURL", "toURI")) {
+      Method getter = ClassUtils.getMethodIfAvailable(factory.getClass(), name, new Class<?>[0]);
+      try {
+        if (getter != null) {
+          return Objects.toString(getter.invoke(factory), "");
+        }
+      } catch (ReflectiveOperationException e) {
+        return "";
+      }
+    }
+    return "";
   }
 
   private ConnectionFactory pool(

@@ -5,25 +5,11 @@ use covenant_agent::xa::{self, MAX_DURATION_MS, XaId};
 use covenant_agent::{BranchId, Marks};
 use covenant_codec::ids;
 use covenant_proto::v1::{ListCommitsRequest, ListedCommit, ReportInventoryRequest};
-use covenant_rules::{Decision, Floor, Lineage, Lsn, UnixMillis, Xid};
+use covenant_rules::{Decision, Floor, Lineage, Xid};
 
+use super::Servers;
 use crate::Error;
-use crate::connection::Connection;
-use crate::coordinator::Coordinator;
 use crate::tables::Tables;
-
-pub(crate) struct Servers<'a> {
-    pub(crate) connection: &'a mut Connection,
-    pub(crate) coordinator: &'a Coordinator,
-    pub(crate) tables: Tables,
-    pub(crate) identity: Lineage,
-    /// The position that the database has stored for the coordinator's own log.
-    pub(crate) position: Lsn,
-    /// The coordinator's clock.
-    pub(crate) now: UnixMillis,
-    /// Gets the branches of the coordinator's own log whose proofs were found.
-    pub(crate) proven: &'a mut Vec<BranchId>,
-}
 
 fn listed(commit: &ListedCommit) -> Option<Commit> {
     Some(Commit {
@@ -35,34 +21,29 @@ fn listed(commit: &ListedCommit) -> Option<Commit> {
 
 impl Sources<Error> for Servers<'_> {
     async fn low_water(&mut self, log: Lineage) -> Result<Option<Floor>, Error> {
-        let start = Tables { log, ..self.tables }.start(self.connection).await?;
+        let start = Tables { log, ..self.tables }.start(self.connection()?).await?;
         Ok(start.map(|start| start.marks.low_water))
     }
 
     async fn prepared(&mut self, branches: &[BranchId]) -> Result<Vec<Option<bool>>, Error> {
-        self.connection.find_prepared(&self.tables.ids(branches)).await
+        let ids = self.tables.ids(branches);
+        self.connection()?.find_prepared(&ids).await
     }
 
     async fn commit(&mut self, branch: &BranchId) -> Result<(), Error> {
         let (branch, tag) = (branch.clone(), self.tables.tag);
         let id = XaId { branch, tag };
-        self.connection.finish(Decision::Commit, &id).await.map(drop)
+        self.connection()?.finish(Decision::Commit, &id).await.map(drop)
     }
 
     async fn proofs(&mut self, log: Lineage, branches: &[BranchId]) -> Result<(Vec<bool>, Marks), Error> {
         let tables = Tables { log, ..self.tables };
-        let (found, marks) = tables.proofs(self.connection, branches).await?;
-        let proven = branches
-            .iter()
-            .zip(&found)
-            .filter(|(_, found)| **found && log == self.tables.log);
-        self.proven.extend(proven.map(|(branch, _)| branch.clone()));
-        Ok((found, marks))
+        tables.proofs(self.connection()?, branches).await
     }
 
     async fn has_any_proof(&mut self, log: Lineage) -> Result<bool, Error> {
-        let latest = self.now + MAX_DURATION_MS;
-        let all = self.tables.overdue_proofs(self.connection, 0..latest).await?;
+        let latest = self.log.now + MAX_DURATION_MS;
+        let all = self.tables.overdue_proofs(self.connection()?, 0..latest).await?;
         Ok(all.iter().any(|branch| branch.log == log))
     }
 

@@ -1,0 +1,101 @@
+//! Reads and writes the rows of marks that count only when a log is lost: the partners, and the closed logs (A10, A23).
+//!
+//! `docs/internals/losses.md` gives their columns.
+
+use covenant_agent::Marks;
+use covenant_agent::progress::{Coverage, Partner, Partners, Row};
+use covenant_losses::MAX_DATABASES;
+use covenant_rules::{Floor, UnixMillis};
+
+use crate::Error;
+use crate::connection::Connection;
+use crate::reads::START;
+use crate::tables::{Tables, or_else, read_row};
+
+/// What the rows beside an agent's own say about one log.
+#[derive(Default)]
+pub(crate) struct Evidence {
+    pub(crate) coverage: Coverage,
+    /// Also those of other agents in this database, whose pairs nobody looks up.
+    pub(crate) partners: Partners,
+    /// The time of the log's marks when it was closed.
+    pub(crate) closed_at: Option<UnixMillis>,
+}
+
+impl Tables {
+    fn closed_tag(self) -> String {
+        format!("x{:.11}", self.tag.to_string())
+    }
+
+    pub(crate) async fn evidence(self, connection: &mut Connection) -> Result<Evidence, Error> {
+        let (prefix, clock, closed) = (connection.prefix(), self.clock_tag(), self.closed_tag());
+        let read = format!(
+            "SELECT tag, {START} FROM {prefix}mark WHERE log = '{:032x}' AND (tag IN ('{clock}', '{closed}') OR tag LIKE 'p%') \
+             ORDER BY log_position DESC",
+            self.log.0
+        );
+        let mut evidence = Evidence::default();
+        for row in connection.rows(&read).await? {
+            let Row { position, marks, .. } = read_row(&row[1..], prefix)?;
+            let Marks { low_water, promised } = marks;
+            let pair = row[0]
+                .strip_prefix('p')
+                .and_then(|hex| u64::from_str_radix(hex, 16).ok());
+            if row[0] == clock {
+                (evidence.coverage.from, evidence.coverage.until) = (low_water, promised);
+            } else if row[0] == closed {
+                evidence.closed_at = Some(position);
+            } else if let Some(pair) = pair.filter(|_| evidence.partners.len() < MAX_DATABASES) {
+                let partner = Partner {
+                    mark: low_water,
+                    created: position,
+                    decided: (promised.counter, promised.seq),
+                };
+                evidence.partners.insert(pair, partner);
+            }
+        }
+        Ok(evidence)
+    }
+
+    /// Does in SQL what [`Partner::add`] does.
+    pub(crate) async fn add_partners(
+        self,
+        connection: &mut Connection,
+        partners: &Partners,
+    ) -> Result<(), Error> {
+        let (prefix, log, or_else) = (connection.prefix(), self.log.0, or_else(connection));
+        let add = |(pair, partner): (&u64, &Partner)| {
+            let (Floor { counter, seq }, created, (decided, last)) =
+                (partner.mark, partner.created, partner.decided);
+            let key = format!("tag = 'p{pair:011x}' AND log = '{log:032x}'");
+            format!(
+                "INSERT INTO {prefix}mark (tag, log, incarnation, bits, log_position) \
+                 VALUES ('p{pair:011x}', '{log:032x}', 0, 0, {created}) \
+                 {or_else} log_position = GREATEST({prefix}mark.log_position, {created}); \
+                 UPDATE {prefix}mark SET low_counter = {counter}, low_seq = {seq} \
+                 WHERE {key} AND (low_counter, low_seq) < ({counter}, {seq}); \
+                 UPDATE {prefix}mark SET promised_counter = {decided}, promised_seq = {last} \
+                 WHERE {key} AND (promised_counter, promised_seq) < ({decided}, {last})"
+            )
+        };
+        match partners.is_empty() {
+            true => Ok(()),
+            false => {
+                connection
+                    .execute(&Vec::from_iter(partners.iter().map(add)).join("; "))
+                    .await
+            }
+        }
+    }
+
+    /// Notes that the log is closed for as long as its marks have this time.
+    pub(crate) async fn close(self, connection: &mut Connection, stored: UnixMillis) -> Result<(), Error> {
+        let (prefix, tag, or_else) = (connection.prefix(), self.closed_tag(), or_else(connection));
+        let write = format!(
+            "INSERT INTO {prefix}mark (tag, log, incarnation, bits, log_position) \
+             VALUES ('{tag}', '{:032x}', 0, 0, {stored}) {or_else} log_position = {stored}",
+            self.log.0
+        );
+        connection.execute(&write).await
+    }
+}

@@ -1,0 +1,227 @@
+//! Decides whether an agent may begin a session, and what its Hello promises (A12, A13, A15, A23).
+//!
+//! No mark is raised before the coordinator has admitted the database, so an old copy keeps the evidence against it.
+//! Each `await` is one read or write of the driver. The simulation lets anything happen between two of them.
+
+use alloc::vec::Vec;
+
+use covenant_rules::{Floor, Hello, Incarnation, Lineage, Lsn, Millis, Name, Seen, Xid};
+
+use crate::branch::BranchId;
+use crate::inventory::{Found, Inventory, Pending, Sources};
+use crate::progress::{Coverage, Progress, Row, Stop, Stored};
+
+/// How often an old copy is compared again while the agent is refused.
+const INVENTORY_PERIOD_MS: Millis = 5_000;
+
+/// How long an agent that has stood by lets the other one join a coordinator that has just started.
+const HEAD_START_MS: Millis = 500;
+
+/// What the coordinator says about its log, and about the agent's name.
+#[derive(Clone, Debug)]
+pub struct Log {
+    /// The log's lineage.
+    pub lineage: Lineage,
+    /// The lineages from whose backups it was restored.
+    pub former: Vec<Lineage>,
+    /// Whether the name has a session.
+    pub is_joined: bool,
+    /// The highest attempt that the holder of the name has acknowledged.
+    pub acknowledged: Option<Xid>,
+}
+
+/// The database that holds the agent's name.
+#[derive(Clone, Copy, Debug)]
+pub struct Holder {
+    /// Whether there is one.
+    pub exists: bool,
+    /// The highest incarnation with which it has joined since the coordinator's start.
+    pub incarnation: u64,
+}
+
+/// The reads and writes of a join, besides those of its inventory. The rows are those of the log that is being joined.
+pub trait Steps<E>: Sources<E> {
+    /// A clock that never goes back.
+    fn uptime(&self) -> Millis;
+    /// Waits.
+    fn pause(&mut self, time: Millis) -> impl Pending<(), E>;
+    /// Asks the coordinator who holds the name.
+    fn holder(&mut self) -> impl Pending<Holder, E>;
+    /// Asks the coordinator again for [`Log::acknowledged`].
+    fn acknowledged(&mut self) -> impl Pending<Option<Xid>, E>;
+    /// Connects, and reads the database's identity. `None` if it has no tables, and none may be created.
+    fn open(&mut self, may_create: bool) -> impl Pending<Option<Lineage>, E>;
+    /// Reads the agent's row. An inventory's report has the position that was read last.
+    fn row(&mut self) -> impl Pending<Option<Row>, E>;
+    /// Says whether any agent has a row. None has before the first start, and while a dump is being loaded.
+    fn has_any_row(&mut self) -> impl Pending<bool, E>;
+    /// Stores an incarnation with this counter and new random bits, if the row's is still that of `last`.
+    fn raise(&mut self, last: Option<Row>, counter: u64) -> impl Pending<Incarnation, E>;
+    /// Reports what the database remembers of other logs. Says whether the coordinator can name partners.
+    fn report_other_logs(&mut self, is_first: bool) -> impl Pending<bool, E>;
+    /// Says Hello, and waits until the log has welcomed the agent.
+    fn hello(&mut self, hello: Hello) -> impl Pending<(), E>;
+    /// Reads the row's coverage, and the proofs of this log whose deadline has not passed.
+    fn leftovers(&mut self) -> impl Pending<(Coverage, Vec<BranchId>), E>;
+}
+
+/// A database's identity and low-water mark, and the highest attempt that the coordinator expects of it.
+type Compared = (Lineage, Floor, Option<Xid>);
+
+/// What an agent remembers from one session to the next.
+#[derive(Clone, Debug, Default)]
+pub struct Joining {
+    /// The incarnation that this process stored, until it finds that another agent has replaced it.
+    own: Option<Incarnation>,
+    /// What the last inventory found to be an old copy, and when.
+    old_copy: Option<(Compared, Millis)>,
+    /// Whether another agent had the name at the last attempt that reached the coordinator.
+    has_stood_by: bool,
+    /// Whether its last Hello got no Welcome.
+    was_turned_away: bool,
+    /// Counts the Hellos.
+    connections: u64,
+    /// The highest position that a session has seen, and its log.
+    seen: Option<(Lineage, Lsn)>,
+}
+
+impl Joining {
+    /// Notes the highest position that a session has seen. It may not have stored it.
+    pub fn note_position(&mut self, log: Lineage, position: Lsn) {
+        self.seen = Some((log, position.max(self.position(log))));
+    }
+
+    fn position(&self, log: Lineage) -> Lsn {
+        let seen = self.seen.filter(|(of, _)| *of == log);
+        seen.map_or(0, |(_, position)| position)
+    }
+
+    /// Joins the log, and returns the rules for the session's writes.
+    ///
+    /// # Errors
+    /// The first error of the driver, or why there may be no session. The driver must end one that was welcomed.
+    pub async fn join<E: From<Stop>>(
+        &mut self,
+        name: &Name,
+        log: &Log,
+        steps: &mut impl Steps<E>,
+    ) -> Result<Progress, E> {
+        let holder = self.wait_for_turn(log, steps).await?;
+        let is_new = log.acknowledged.is_none() && !holder.exists;
+        let identity = steps.open(is_new).await?.ok_or(Stop::TablesMissing)?;
+        let last = steps.row().await?;
+        // A dump has the incarnation of its time, and the coordinator would take that for a second copy of the database.
+        // After a dump, another agent may also have joined with this one's counter.
+        let lowest = holder.incarnation + u64::from(self.was_turned_away && !log.is_joined);
+        let own = last.filter(|row| Some(row.incarnation) == self.own && row.incarnation.counter >= lowest);
+        if own.is_none() && log.is_joined {
+            self.own = None;
+            return Err(Stop::Replaced.into());
+        }
+        let (position, marks) = last.map(|row| (row.position, row.marks)).unwrap_or_default();
+        let (mut found, mut proven) = self.compare(log, identity, marks.low_water, steps).await?;
+        // A dump may be loading, and would fail on a row of the agent's.
+        if last.is_none() && (found == Found::OldCopy || !is_new && !steps.has_any_row().await?) {
+            return Err(Stop::TablesMissing.into());
+        }
+        let counter = last
+            .map_or(0, |row| row.incarnation.counter)
+            .max(holder.incarnation)
+            + 1;
+        let incarnation = match own {
+            Some(row) => row.incarnation,
+            None => steps.raise(last, counter).await?,
+        };
+        let compared = Stored {
+            identity,
+            incarnation,
+            position,
+            low_water: marks.low_water,
+        };
+        let row = compared.check(steps.row().await?)?;
+        self.own = Some(incarnation);
+        // Only the row shows a dump that is loaded meanwhile. So what was read of other logs before it does not count.
+        if last.is_none() && !log.former.is_empty() {
+            (found, proven) = self.compare(log, identity, marks.low_water, steps).await?;
+        }
+        let names_partners = steps.report_other_logs(position == 0).await?;
+        self.connections += 1;
+        let seen = Seen {
+            lineage: log.lineage,
+            position: row.position.max(self.position(log.lineage)),
+            promised: found.promised(row.marks.promised, log.acknowledged),
+        };
+        let hello = Hello {
+            name: name.clone(),
+            lineage: identity,
+            incarnation,
+            connection: self.connections,
+            positions: Vec::from([seen]),
+            supports_presumed_commit: false,
+        };
+        self.was_turned_away = true;
+        steps.hello(hello).await?;
+        self.was_turned_away = false;
+        // The name was retired after the inventory, so the losses are not final yet. The session would erase their evidence.
+        if found == Found::OldCopy && log.acknowledged != steps.acknowledged().await? {
+            return Err(Stop::Retired.into());
+        }
+        let (coverage, leftovers) = steps.leftovers().await?;
+        let row = compared.check(steps.row().await?)?;
+        let stored = Stored {
+            position: row.position,
+            low_water: row.marks.low_water,
+            ..compared
+        };
+        let mut progress = Progress::new(
+            log.lineage,
+            stored,
+            names_partners.then_some((coverage, leftovers)),
+        );
+        progress.note_proven(proven);
+        Ok(progress)
+    }
+
+    /// Fails while another agent has the name. Two agents would otherwise replace each other for ever.
+    async fn wait_for_turn<E: From<Stop>>(
+        &mut self,
+        log: &Log,
+        steps: &mut impl Steps<E>,
+    ) -> Result<Holder, E> {
+        // The session that holds the name may be this agent's own, whose end the coordinator has not noticed yet.
+        if log.is_joined && self.own.is_none() {
+            self.has_stood_by = true;
+            return Err(Stop::Replaced.into());
+        }
+        let holder = steps.holder().await?;
+        // If both joined at once, the later one would end the other's session in the middle of the first commits.
+        if core::mem::take(&mut self.has_stood_by) && holder.incarnation == 0 {
+            steps.pause(HEAD_START_MS).await?;
+            return Err(Stop::Replaced.into());
+        }
+        Ok(holder)
+    }
+
+    async fn compare<E>(
+        &mut self,
+        log: &Log,
+        identity: Lineage,
+        low_water: Floor,
+        steps: &mut impl Steps<E>,
+    ) -> Result<(Found, Vec<(BranchId, Xid)>), E> {
+        let (copy, mut proven) = ((identity, low_water, log.acknowledged), Vec::new());
+        if (self.old_copy).is_some_and(|(same, at)| same == copy && steps.uptime() < at + INVENTORY_PERIOD_MS)
+        {
+            return Ok((Found::OldCopy, proven));
+        }
+        let inventory = Inventory {
+            log: log.lineage,
+            former: &log.former,
+            acknowledged: log.acknowledged,
+            low_water,
+        };
+        let found = inventory.take_noting(steps, &mut proven).await?;
+        self.old_copy = (found == Found::OldCopy).then(|| (copy, steps.uptime()));
+        Ok((found, proven))
+    }
+}

@@ -1,0 +1,215 @@
+//! Decides whether one database may lack commits of a lost log, by what another one remembers (A23).
+//!
+//! The other one has either the proof of each commit, or has stored that it shared the commit with this one. A proof does
+//! not name its databases, and an agent may just have been slow to store its mark. So the result is a doubt, and is
+//! listed as UNKNOWN.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use covenant_agent::BranchId;
+use covenant_agent::progress::Partner;
+use covenant_agent::xa::Tag;
+use covenant_proto::log::v1::LossRecord;
+use covenant_proto::v1::Loss;
+use covenant_rules::{Floor, Lineage, Name, UnixMillis};
+
+use super::{Log, OwnLog, Remains, id, open, withdrawn};
+use crate::list::{Losses, MAX_LOSSES, OLDER, REPLACED};
+use crate::time::{millis, timestamp};
+
+/// The most transactions that are listed for one database. Its span of time covers the others.
+const MAX_NAMED: usize = 1_000;
+
+const PARTNER_DETAIL: &str = "the log has lost the commits of this time. Another database has recorded commits together with this \
+    one, whose marks are from before them. Unless its agent stopped just then, it has gone back: compare your own tables and correct its keys";
+const SPAN_DETAIL: &str = "the log has lost the commits of this time, and another database has newer ones than this one. If it \
+    failed over or was restored, compare your own tables and correct its keys; if not, it lacks nothing";
+const NAMED_DETAIL: &str = "the log has lost this commit, and this database has no trace of it; check whether the transaction used it";
+
+/// Takes an unsettled span off the list, with the transactions that were listed beside it.
+pub(super) fn withdraw_doubts(losses: &Losses, span: &LossRecord) -> Vec<LossRecord> {
+    let Some(Loss { database, .. }) = span.loss.as_ref().filter(|_| !span.settled) else {
+        return Vec::new();
+    };
+    let is_named = |loss: &Loss| loss.database == *database && loss.detail == NAMED_DETAIL;
+    let named = losses
+        .records()
+        .filter(|one| one.loss.as_ref().is_some_and(is_named));
+    named.chain([span]).map(withdrawn).collect()
+}
+
+pub(super) struct Comparison<'a> {
+    pub(super) losses: &'a Losses,
+    pub(super) own: &'a OwnLog<'a>,
+    pub(super) has_commit: &'a dyn Fn(Lineage, Floor) -> bool,
+    pub(super) lineage: Lineage,
+    pub(super) log: &'a Log,
+}
+
+/// One database of a pair.
+struct Side<'a> {
+    remains: &'a Remains,
+    /// What it has stored about the other.
+    partner: Partner,
+    /// Below this mark it has deleted proofs without storing that, so only marks and times can be compared.
+    unnamed: Floor,
+}
+
+impl Comparison<'_> {
+    fn span(&self, name: &Name) -> Option<&LossRecord> {
+        self.losses
+            .entries
+            .get(&(id(OLDER, self.lineage), name.to_string()))
+    }
+
+    fn partner(&self, name: &Name, other: &Name) -> Option<Partner> {
+        let pair = Tag::of_pair(name.as_str(), other.as_str());
+        self.log.evidence.get(name)?.partners.get(&pair).copied()
+    }
+
+    /// A database without marks of the log is empty or older than the log, unless it was added after the recovery.
+    pub(super) fn concerns(&self, name: &Name) -> bool {
+        let mut entry = self.losses.with_id(id(REPLACED, self.lineage));
+        let is_recovered = self.own.former.contains(&self.lineage) || entry.any(|one| one.settled);
+        let knows_it = |other: &Name| other == name || self.partner(other, name).is_some();
+        !is_recovered || self.log.databases.keys().any(knows_it)
+    }
+
+    fn sides<'a>(&self, pair: [(&Name, &'a Remains); 2]) -> [Side<'a>; 2] {
+        let since = pair.map(|(name, _)| match self.log.databases.contains_key(name) {
+            true => self.log.evidence.get(name)?.since,
+            false => Some(Floor::default()),
+        });
+        [0, 1].map(|at| {
+            // Partners count only if both store them.
+            let ((name, remains), since) = (pair[at], since[1 - at].and(since[at]));
+            Side {
+                remains,
+                partner: since.and(self.partner(name, pair[1 - at].0)).unwrap_or_default(),
+                unnamed: since.unwrap_or(remains.low_water),
+            }
+        })
+    }
+
+    /// Compares a copy with each other database only once, because the evidence changes when an operator deletes proofs.
+    /// Its span names those others, and is stored as settled if they showed nothing.
+    pub(super) fn of(&self, name: &Name, is_newcomer: bool) -> Vec<LossRecord> {
+        let (nothing, mut changes) = (Remains::default(), Vec::new());
+        let this = self.log.databases.get(name).unwrap_or(&nothing);
+        let mut record = LossRecord {
+            settled: true,
+            ..LossRecord::default()
+        };
+        let has_reported = |other: &String| self.log.databases.keys().any(|one| one.as_str() == other);
+        let is_newer =
+            |span: &Loss| millis(span.time) < this.stored && span.participants.iter().all(has_reported);
+        match self.span(name) {
+            // This copy is from before the comparison, and from before any correction.
+            Some(stored) if stored.settled && is_newcomer => changes.push(withdrawn(stored)),
+            // The agent had reached the wrong copy.
+            Some(stored) if !stored.settled && stored.loss.as_ref().is_some_and(is_newer) => {
+                changes = withdraw_doubts(self.losses, stored);
+            }
+            Some(stored) => record = stored.clone(),
+            None => {}
+        }
+        let mut span = record.loss.take().unwrap_or_else(|| Loss {
+            detail: SPAN_DETAIL.into(),
+            ..Loss::default()
+        });
+        let is_new = |other: &Name| other != name && !span.participants.contains(&other.to_string());
+        let others = Vec::from_iter(self.log.databases.iter().filter(|(other, _)| is_new(other)));
+        if others.is_empty() {
+            return changes;
+        }
+        let (mut until, mut named) = (None, BTreeMap::<_, Vec<String>>::new());
+        for (other_name, other) in others {
+            let [this, other] = self.sides([(name, this), (other_name, other)]);
+            span.participants.push(other_name.to_string());
+            if self.is_behind(this.remains, other.partner) {
+                span.detail = PARTNER_DETAIL.into();
+                until = until.max(other.remains.stored).max(Some(other.partner.decided.0));
+            }
+            until = until.max(self.later_mark(this.remains, &other));
+            for branch in self.lacking(&this, &other) {
+                until = until.max(Some(branch.created));
+                let has = named.entry((branch.created, &branch.transaction_id, branch.deadline));
+                has.or_default().push(other_name.to_string());
+            }
+        }
+        let room = MAX_NAMED.min(MAX_LOSSES.saturating_sub(self.losses.entries.len()));
+        for ((created, id, deadline), mut participants) in named.into_iter().rev().take(room) {
+            participants.dedup();
+            changes.push(open(Loss {
+                id: id.to_string(),
+                database: name.to_string(),
+                time: Some(timestamp(created)),
+                until: Some(timestamp(deadline)),
+                participants,
+                detail: NAMED_DETAIL.into(),
+                ..Loss::default()
+            }));
+        }
+        span.participants.sort();
+        record.settled &= until.is_none();
+        record.loss = Some(Loss {
+            id: id(OLDER, self.lineage),
+            database: name.to_string(),
+            time: this.stored.map(timestamp),
+            until: Some(timestamp(
+                until.max(millis(span.until)).max(this.stored).unwrap_or(0),
+            )),
+            ..span
+        });
+        changes.push(record);
+        changes
+    }
+
+    /// Whether its mark has not passed what it has shared. A backup with the last of those commits has all, for A15.
+    fn is_behind(&self, this: &Remains, shared: Partner) -> bool {
+        let last = Floor {
+            seq: shared.decided.1,
+            ..shared.mark
+        };
+        this.low_water < shared.mark && !(self.has_commit)(self.lineage, last)
+    }
+
+    /// When `other` stored a mark whose commits `this` may lack, and whose partners are not known.
+    fn later_mark(&self, this: &Remains, other: &Side<'_>) -> Option<UnixMillis> {
+        let (mark, stored) = (other.unnamed, other.remains.stored);
+        let last = Floor {
+            seq: mark.seq.saturating_sub(1),
+            ..mark
+        };
+        // A copy has every branch that was prepared before its time.
+        let is_later = this.low_water < mark && Some(this.reach()) < stored;
+        // These began after this copy stored its mark, so each is an attempt above that mark.
+        let above = this
+            .proven
+            .iter()
+            .filter(|one| this.stored.is_some_and(|stored| one.created >= stored));
+        let above = BTreeSet::from_iter(above.map(|one| &one.transaction_id)).len() as u64;
+        let has_all = Floor {
+            seq: this.low_water.seq.saturating_add(above),
+            ..this.low_water
+        } >= mark;
+        stored.filter(|_| is_later && !has_all && !(self.own.has_attempt)(self.lineage, last))
+    }
+
+    /// The commits that `other` has proofs of, and `this` may lack.
+    fn lacking<'a>(&self, this: &Side<'_>, other: &Side<'a>) -> Vec<&'a BranchId> {
+        let traces = this.remains.proven.iter().chain(&this.remains.prepared);
+        let known = BTreeSet::from_iter(traces.map(|one| &one.transaction_id));
+        // The agents do not delete the proofs of a transaction at the same moment.
+        let may_be_deleted = |one: &BranchId| {
+            this.partner.mark > other.partner.mark && one.created <= this.partner.created
+                || this.unnamed > other.remains.low_water && Some(one.created) < this.remains.stored
+        };
+        let is_lacking = |one: &&BranchId| {
+            !known.contains(&one.transaction_id)
+                && !may_be_deleted(one)
+                && !(self.own.has_transaction)(&one.transaction_id)
+        };
+        other.remains.proven.iter().filter(is_lacking).collect()
+    }
+}

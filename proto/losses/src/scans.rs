@@ -1,0 +1,111 @@
+//! Keeps the last scan of each resource manager, and decides what a branch's absence from one means (X9).
+//!
+//! XA gives a resource manager no identity, and two may have got one name by mistake. So the scans are kept apart by the
+//! address that their replicas give. Two addresses may also lead to one resource manager, so none is refused.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use covenant_proto::v1::DatabaseBranch;
+use covenant_rules::{Millis, Name, UnixMillis};
+
+/// The most addresses under one name. Beyond it, the one that has been silent for longest is forgotten.
+const MAX_ADDRESSES: usize = 16;
+
+/// Replicas scan every 2 s. One that has not been heard for this long has stopped, and prepares no more branches.
+const SILENCE_MS: Millis = 10_000;
+
+/// How long a scan of a library that does not say when it began can have taken, by that library's timeouts.
+const LONGEST_SCAN_MS: UnixMillis = 15_000;
+
+/// What one call of `recover()` has shown.
+#[derive(Clone, Debug, Default)]
+pub struct Scan {
+    /// Where the resource manager is. Empty if the replica does not know.
+    pub address: String,
+    /// A time of the coordinator's before the call, if the replica gives one.
+    pub after: Option<UnixMillis>,
+    /// Whether the replica stops now.
+    pub is_last: bool,
+    /// Whether it had no room for all branches.
+    pub is_cut: bool,
+    /// The branches.
+    pub branches: Vec<DatabaseBranch>,
+}
+
+#[derive(Clone, Debug)]
+struct Kept {
+    scan: Scan,
+    /// When it arrived, by the wall clock and since the coordinator's start.
+    at: (UnixMillis, Millis),
+}
+
+impl Kept {
+    fn has_left(&self) -> bool {
+        self.scan.is_last && self.scan.branches.iter().all(|one| one.transaction_id.is_empty())
+    }
+}
+
+/// The scans since the coordinator's start, for each name in the order of their arrival.
+#[derive(Clone, Debug, Default)]
+pub struct Scans(BTreeMap<Name, Vec<Kept>>);
+
+impl Scans {
+    /// Takes a scan, and returns the branches of all resource managers with this name.
+    pub fn note(
+        &mut self,
+        name: &Name,
+        scan: Scan,
+        at @ (_, uptime): (UnixMillis, Millis),
+    ) -> Vec<DatabaseBranch> {
+        let own = scan.branches.iter().filter(|one| !one.transaction_id.is_empty());
+        let own = BTreeSet::from_iter(own.map(|one| &one.xa_id));
+        let is_replaced = |old: &Kept| {
+            // A branch is in only one resource manager, and a scan without an address may have been of any.
+            old.scan.address == scan.address
+                || old.scan.branches.iter().any(|one| own.contains(&one.xa_id))
+                || old.has_left()
+                || old.scan.address.is_empty() && old.at.1 + SILENCE_MS < uptime
+        };
+        let all = self.0.entry(name.clone()).or_default();
+        all.retain(|old| !is_replaced(old));
+        all.drain(..all.len().saturating_sub(MAX_ADDRESSES - 1));
+        all.push(Kept { scan, at });
+        let branches = all.iter().flat_map(|one| &one.scan.branches);
+        BTreeMap::from_iter(branches.map(|one| (&one.xa_id, one)))
+            .into_values()
+            .cloned()
+            .collect()
+    }
+
+    /// The address under this name that has gone unscanned for longest, and that time, if there are several.
+    #[must_use]
+    pub fn neglected(&self, name: &Name, uptime: Millis) -> Option<(&str, Millis)> {
+        match &self.0.get(name)?[..] {
+            [oldest, _, ..] => Some((&oldest.scan.address, uptime.saturating_sub(oldest.at.1))),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn forget(&mut self, name: &Name) {
+        self.0.remove(name);
+    }
+
+    /// The transactions of which some resource still has a branch.
+    pub(crate) fn listed(&self) -> BTreeSet<&str> {
+        let branches = self.0.values().flatten().flat_map(|one| &one.scan.branches);
+        branches.map(|one| &*one.transaction_id).collect()
+    }
+
+    /// Whether the scans would list any branch that was prepared before this time, and has not ended.
+    pub(crate) fn are_after(&self, name: &Name, time: UnixMillis) -> bool {
+        let is_after = |one: &Kept| {
+            let began = one.scan.after.unwrap_or(one.at.0.saturating_sub(LONGEST_SCAN_MS));
+            time < began && !one.scan.is_cut
+        };
+        let all = self.0.get(name).map_or(&[][..], Vec::as_slice);
+        all.iter().any(is_after)
+            && all
+                .iter()
+                .all(|one| is_after(one) || one.at.0 + SILENCE_MS < time)
+    }
+}
