@@ -45,7 +45,7 @@ impl Driver {
             change: Some(change),
         };
         let lsn = self.reserve_lsn();
-self.feed.change(lsn, record, &mut self.storage.records);
+        self.feed.change(lsn, record, &mut self.storage.records);
         if let Some(entry) = audit {
             self.storage.records.keep(entry);
         }

@@ -244,14 +244,14 @@ impl Coordinator {
         Ok(self.call_if_known(call).await?.unwrap_or_default())
     }
 
-    /// Returns the closed logs. An older coordinator gets the report without the evidence, and gives `None`.
+    /// An older coordinator gets the report without the evidence, and gives `None`.
     pub(crate) async fn compare_logs(
         &self,
         own: Lineage,
         logs: Vec<v1::OtherLog>,
         evidence: Vec<v1::LogEvidence>,
         first: bool,
-    ) -> Result<Option<Vec<Lineage>>, Error> {
+    ) -> Result<Option<v1::CompareLogsResponse>, Error> {
         let database = self.name.to_string();
         let older = v1::ReportOtherLogsRequest {
             database,
@@ -262,9 +262,13 @@ impl Coordinator {
             EvidenceServiceClient::new(self.channel.clone()),
             Some(older.clone()),
         );
-        let call = service.compare_logs(self.request(v1::CompareLogsRequest { report, evidence, log: Some(ids::lineage(own)) }));
+        let call = service.compare_logs(self.request(v1::CompareLogsRequest {
+            report,
+            evidence,
+            log: Some(ids::lineage(own)),
+        }));
         if let Some(answer) = self.call_if_known(call).await? {
-            return Ok(Some(answer.closed.into_iter().map(ids::from_lineage).collect()));
+            return Ok(Some(answer));
         }
         let mut service = AdmissionServiceClient::new(self.channel.clone());
         let call = service.report_other_logs(self.request(older));

@@ -79,6 +79,7 @@ impl From<Stop> for Error {
                     .into(),
             ),
             Stop::Restored => Self::Stored("the agent's tables were replaced with other or older ones while it was running".into()),
+            Stop::Restarted => Self::Coordinator("it has started again meanwhile".into()),
             Stop::Retired => Self::Coordinator("the agent's name was retired meanwhile".into()),
         }
     }

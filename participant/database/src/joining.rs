@@ -8,7 +8,7 @@ use covenant_agent::BranchId;
 use covenant_agent::joining::{self, Holder, Joining, Steps};
 use covenant_agent::progress::{Coverage, Progress, Row, Stop};
 use covenant_agent::xa::{MAX_DURATION_MS, Tag};
-use covenant_codec::frame;
+use covenant_codec::{frame, ids};
 use covenant_proto::v1::{JoinRequest, JoinResponse};
 use covenant_rules::{Hello, Incarnation, Lineage, Lsn, Millis, Xid};
 use tokio::sync::mpsc;
@@ -191,19 +191,19 @@ impl Steps<Error> for Servers<'_> {
             .await
     }
 
-    async fn report_other_logs(&mut self, is_first: bool) -> Result<bool, Error> {
+    async fn report_other_logs(&mut self, is_first: bool) -> Result<Option<Incarnation>, Error> {
         let (database, tables, now) = (self.database, self.tables, self.log.now);
         // An empty report counts too: the database may be an empty one, or a copy from before a log that is lost.
         let (logs, evidence) = other_logs::read(self.connection()?, database, tables, now).await?;
         self.has_other_logs = !logs.is_empty();
-        Ok(self
+        let answer = self
             .coordinator
             .compare_logs(tables.log, logs, evidence, is_first)
-            .await?
-            .is_some())
+            .await?;
+        Ok(answer.and_then(|answer| answer.start).map(ids::from_incarnation))
     }
 
-    async fn hello(&mut self, hello: Hello) -> Result<(), Error> {
+    async fn hello(&mut self, hello: Hello) -> Result<Incarnation, Error> {
         let (outbound, frames) = mpsc::channel(MAX_UNSENT_FRAMES);
         let greeting = JoinRequest {
             hello: Some(frame::hello(&hello)),
@@ -211,14 +211,14 @@ impl Steps<Error> for Servers<'_> {
         };
         outbound.try_send(greeting).expect("a new channel has room");
         let (mut inbound, answers_early) = self.coordinator.join(frames).await?;
-        let first = welcome(self.coordinator, &mut inbound, self.tables.log).await?;
+        let (first, start) = welcome(self.coordinator, &mut inbound, self.tables.log).await?;
         self.stream = Some(Stream {
             outbound,
             inbound,
             answers_early,
             first,
         });
-        Ok(())
+        Ok(start)
     }
 
     async fn leftovers(&mut self) -> Result<(Coverage, Vec<BranchId>), Error> {
@@ -236,11 +236,11 @@ async fn welcome(
     coordinator: &Coordinator,
     inbound: &mut Streaming<JoinResponse>,
     log: Lineage,
-) -> Result<JoinResponse, Error> {
+) -> Result<(JoinResponse, Incarnation), Error> {
     let welcomed = tokio::time::timeout(CALL_TIMEOUT, coordinator.next(inbound)).await;
     let first = welcomed.map_err(|_| Error::Coordinator("it did not answer Hello".into()))??;
     match first.welcome.as_ref().map(frame::from_welcome) {
-        Some(Ok(welcome)) if welcome.lineage == log => Ok(first),
+        Some(Ok(welcome)) if welcome.lineage == log => Ok((first, welcome.incarnation)),
         _ => Err(Error::Coordinator(
             "its Welcome is invalid, or names another log".into(),
         )),

@@ -116,7 +116,7 @@ pub(crate) async fn report_again(
         Vec::from_iter(open.filter_map(|(one, _)| Some((ids::from_lineage(one.log?), stored(one)))));
     // The next thorough sweep tries again.
     let closed = coordinator.compare_logs(tables.log, logs, evidence, false).await;
-    let closed = closed.ok().flatten().unwrap_or_default();
-    open.retain(|(log, _)| closed.contains(log));
+    let closed = closed.ok().flatten().unwrap_or_default().closed;
+    open.retain(|(log, _)| closed.contains(&ids::lineage(*log)));
     Ok(open)
 }

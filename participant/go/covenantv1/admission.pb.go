@@ -132,7 +132,7 @@ type ReportOtherLogsRequest struct {
 	Database string `protobuf:"bytes,1,opt,name=database,proto3" json:"database,omitempty"`
 	// At most 16, the most recent first.
 	Logs []*OtherLog `protobuf:"bytes,2,rep,name=logs,proto3" json:"logs,omitempty"`
-	// Whether it has no marks of the coordinator's own log yet.
+	// Whether it has stored no position of the coordinator's own log yet.
 	First         bool `protobuf:"varint,3,opt,name=first,proto3" json:"first,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -317,6 +317,408 @@ func (x *OtherLog) GetPrepared() []string {
 	return nil
 }
 
+// What one database remembers, with its partners.
+type CompareLogsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Required.
+	Report *ReportOtherLogsRequest `protobuf:"bytes,1,opt,name=report,proto3" json:"report,omitempty"`
+	// One for each log of the report, in the same order.
+	Evidence []*LogEvidence `protobuf:"bytes,2,rep,name=evidence,proto3" json:"evidence,omitempty"`
+	// The log that the agent takes for the coordinator's own. Any other coordinator answers UNAVAILABLE.
+	Log           *Lineage `protobuf:"bytes,3,opt,name=log,proto3" json:"log,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CompareLogsRequest) Reset() {
+	*x = CompareLogsRequest{}
+	mi := &file_covenant_v1_admission_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CompareLogsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CompareLogsRequest) ProtoMessage() {}
+
+func (x *CompareLogsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_admission_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CompareLogsRequest.ProtoReflect.Descriptor instead.
+func (*CompareLogsRequest) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_admission_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *CompareLogsRequest) GetReport() *ReportOtherLogsRequest {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
+func (x *CompareLogsRequest) GetEvidence() []*LogEvidence {
+	if x != nil {
+		return x.Evidence
+	}
+	return nil
+}
+
+func (x *CompareLogsRequest) GetLog() *Lineage {
+	if x != nil {
+		return x.Log
+	}
+	return nil
+}
+
+// What the database must store.
+type CompareLogsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The logs that this one has replaced, and of which nothing is left to settle.
+	Closed []*Lineage `protobuf:"bytes,1,rep,name=closed,proto3" json:"closed,omitempty"`
+	// The coordinator's start. Reports are not stored, so an agent that another start welcomes must report again.
+	Start         *Incarnation `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CompareLogsResponse) Reset() {
+	*x = CompareLogsResponse{}
+	mi := &file_covenant_v1_admission_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CompareLogsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CompareLogsResponse) ProtoMessage() {}
+
+func (x *CompareLogsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_admission_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CompareLogsResponse.ProtoReflect.Descriptor instead.
+func (*CompareLogsResponse) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_admission_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *CompareLogsResponse) GetClosed() []*Lineage {
+	if x != nil {
+		return x.Closed
+	}
+	return nil
+}
+
+func (x *CompareLogsResponse) GetStart() *Incarnation {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+// What else a database remembers of one log.
+type LogEvidence struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// From this mark on, no proof was deleted without its partners being stored; absent: an older version stored the mark.
+	PartnersSince *Floor `protobuf:"bytes,1,opt,name=partners_since,json=partnersSince,proto3" json:"partners_since,omitempty"`
+	// At most 256.
+	Partners []*Partner `protobuf:"bytes,2,rep,name=partners,proto3" json:"partners,omitempty"`
+	// Whether a later log has closed it, and it has stored nothing since.
+	Closed bool `protobuf:"varint,3,opt,name=closed,proto3" json:"closed,omitempty"`
+	// Whether the agent was told that it is the log of another coordinator, which shares the database.
+	Shared        bool `protobuf:"varint,4,opt,name=shared,proto3" json:"shared,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LogEvidence) Reset() {
+	*x = LogEvidence{}
+	mi := &file_covenant_v1_admission_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LogEvidence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LogEvidence) ProtoMessage() {}
+
+func (x *LogEvidence) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_admission_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LogEvidence.ProtoReflect.Descriptor instead.
+func (*LogEvidence) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_admission_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *LogEvidence) GetPartnersSince() *Floor {
+	if x != nil {
+		return x.PartnersSince
+	}
+	return nil
+}
+
+func (x *LogEvidence) GetPartners() []*Partner {
+	if x != nil {
+		return x.Partners
+	}
+	return nil
+}
+
+func (x *LogEvidence) GetClosed() bool {
+	if x != nil {
+		return x.Closed
+	}
+	return false
+}
+
+func (x *LogEvidence) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
+}
+
+// The commits that a database has shared with one other, and whose proofs it has deleted.
+type Partner struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first 44 bits of the SHA-256 of its own name, a space, and the other's name.
+	Pair uint64 `protobuf:"varint,1,opt,name=pair,proto3" json:"pair,omitempty"`
+	// A mark above all of them.
+	Mark *Floor `protobuf:"bytes,2,opt,name=mark,proto3" json:"mark,omitempty"`
+	// When the youngest began, in milliseconds since 1970.
+	CreatedMs uint64 `protobuf:"varint,3,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	// When the last was decided, in milliseconds since 1970.
+	DecidedMs uint64 `protobuf:"varint,4,opt,name=decided_ms,json=decidedMs,proto3" json:"decided_ms,omitempty"`
+	// The sequence number of that attempt. Its counter is the mark's.
+	DecidedSeq    uint64 `protobuf:"varint,5,opt,name=decided_seq,json=decidedSeq,proto3" json:"decided_seq,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Partner) Reset() {
+	*x = Partner{}
+	mi := &file_covenant_v1_admission_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Partner) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Partner) ProtoMessage() {}
+
+func (x *Partner) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_admission_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Partner.ProtoReflect.Descriptor instead.
+func (*Partner) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_admission_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Partner) GetPair() uint64 {
+	if x != nil {
+		return x.Pair
+	}
+	return 0
+}
+
+func (x *Partner) GetMark() *Floor {
+	if x != nil {
+		return x.Mark
+	}
+	return nil
+}
+
+func (x *Partner) GetCreatedMs() uint64 {
+	if x != nil {
+		return x.CreatedMs
+	}
+	return 0
+}
+
+func (x *Partner) GetDecidedMs() uint64 {
+	if x != nil {
+		return x.DecidedMs
+	}
+	return 0
+}
+
+func (x *Partner) GetDecidedSeq() uint64 {
+	if x != nil {
+		return x.DecidedSeq
+	}
+	return 0
+}
+
+// Proofs that an agent would delete.
+type ReleaseProofsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The agent's name.
+	Database string `protobuf:"bytes,1,opt,name=database,proto3" json:"database,omitempty"`
+	// The low-water mark that the database has stored.
+	LowWater *Floor `protobuf:"bytes,2,opt,name=low_water,json=lowWater,proto3" json:"low_water,omitempty"`
+	// The XA ids of at most 500 proofs.
+	XaIds         []string `protobuf:"bytes,3,rep,name=xa_ids,json=xaIds,proto3" json:"xa_ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReleaseProofsRequest) Reset() {
+	*x = ReleaseProofsRequest{}
+	mi := &file_covenant_v1_admission_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReleaseProofsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReleaseProofsRequest) ProtoMessage() {}
+
+func (x *ReleaseProofsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_admission_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReleaseProofsRequest.ProtoReflect.Descriptor instead.
+func (*ReleaseProofsRequest) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_admission_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ReleaseProofsRequest) GetDatabase() string {
+	if x != nil {
+		return x.Database
+	}
+	return ""
+}
+
+func (x *ReleaseProofsRequest) GetLowWater() *Floor {
+	if x != nil {
+		return x.LowWater
+	}
+	return nil
+}
+
+func (x *ReleaseProofsRequest) GetXaIds() []string {
+	if x != nil {
+		return x.XaIds
+	}
+	return nil
+}
+
+// Which of them may go. The others are still evidence.
+type ReleaseProofsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The places in the request of those that may be deleted.
+	Released []uint32 `protobuf:"varint,1,rep,packed,name=released,proto3" json:"released,omitempty"`
+	// The places of those that no retained commit names.
+	Unknown []uint32 `protobuf:"varint,2,rep,packed,name=unknown,proto3" json:"unknown,omitempty"`
+	// What the transaction that deletes them must store.
+	Partners      []*Partner `protobuf:"bytes,3,rep,name=partners,proto3" json:"partners,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReleaseProofsResponse) Reset() {
+	*x = ReleaseProofsResponse{}
+	mi := &file_covenant_v1_admission_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReleaseProofsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReleaseProofsResponse) ProtoMessage() {}
+
+func (x *ReleaseProofsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_admission_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReleaseProofsResponse.ProtoReflect.Descriptor instead.
+func (*ReleaseProofsResponse) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_admission_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ReleaseProofsResponse) GetReleased() []uint32 {
+	if x != nil {
+		return x.Released
+	}
+	return nil
+}
+
+func (x *ReleaseProofsResponse) GetUnknown() []uint32 {
+	if x != nil {
+		return x.Unknown
+	}
+	return nil
+}
+
+func (x *ReleaseProofsResponse) GetPartners() []*Partner {
+	if x != nil {
+		return x.Partners
+	}
+	return nil
+}
+
 var File_covenant_v1_admission_proto protoreflect.FileDescriptor
 
 const file_covenant_v1_admission_proto_rawDesc = "" +
@@ -339,10 +741,42 @@ const file_covenant_v1_admission_proto_rawDesc = "" +
 	"\vhas_commits\x18\x04 \x01(\bR\n" +
 	"hasCommits\x12\x16\n" +
 	"\x06proven\x18\x05 \x03(\tR\x06proven\x12\x1a\n" +
-	"\bprepared\x18\x06 \x03(\tR\bprepared2\xbc\x01\n" +
+	"\bprepared\x18\x06 \x03(\tR\bprepared\"\xaf\x01\n" +
+	"\x12CompareLogsRequest\x12;\n" +
+	"\x06report\x18\x01 \x01(\v2#.covenant.v1.ReportOtherLogsRequestR\x06report\x124\n" +
+	"\bevidence\x18\x02 \x03(\v2\x18.covenant.v1.LogEvidenceR\bevidence\x12&\n" +
+	"\x03log\x18\x03 \x01(\v2\x14.covenant.v1.LineageR\x03log\"s\n" +
+	"\x13CompareLogsResponse\x12,\n" +
+	"\x06closed\x18\x01 \x03(\v2\x14.covenant.v1.LineageR\x06closed\x12.\n" +
+	"\x05start\x18\x02 \x01(\v2\x18.covenant.v1.IncarnationR\x05start\"\xaa\x01\n" +
+	"\vLogEvidence\x129\n" +
+	"\x0epartners_since\x18\x01 \x01(\v2\x12.covenant.v1.FloorR\rpartnersSince\x120\n" +
+	"\bpartners\x18\x02 \x03(\v2\x14.covenant.v1.PartnerR\bpartners\x12\x16\n" +
+	"\x06closed\x18\x03 \x01(\bR\x06closed\x12\x16\n" +
+	"\x06shared\x18\x04 \x01(\bR\x06shared\"\xa4\x01\n" +
+	"\aPartner\x12\x12\n" +
+	"\x04pair\x18\x01 \x01(\x04R\x04pair\x12&\n" +
+	"\x04mark\x18\x02 \x01(\v2\x12.covenant.v1.FloorR\x04mark\x12\x1d\n" +
+	"\n" +
+	"created_ms\x18\x03 \x01(\x04R\tcreatedMs\x12\x1d\n" +
+	"\n" +
+	"decided_ms\x18\x04 \x01(\x04R\tdecidedMs\x12\x1f\n" +
+	"\vdecided_seq\x18\x05 \x01(\x04R\n" +
+	"decidedSeq\"z\n" +
+	"\x14ReleaseProofsRequest\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12/\n" +
+	"\tlow_water\x18\x02 \x01(\v2\x12.covenant.v1.FloorR\blowWater\x12\x15\n" +
+	"\x06xa_ids\x18\x03 \x03(\tR\x05xaIds\"\x7f\n" +
+	"\x15ReleaseProofsResponse\x12\x1a\n" +
+	"\breleased\x18\x01 \x03(\rR\breleased\x12\x18\n" +
+	"\aunknown\x18\x02 \x03(\rR\aunknown\x120\n" +
+	"\bpartners\x18\x03 \x03(\v2\x14.covenant.v1.PartnerR\bpartners2\xbc\x01\n" +
 	"\x10AdmissionService\x12J\n" +
 	"\tGetHolder\x12\x1d.covenant.v1.GetHolderRequest\x1a\x1e.covenant.v1.GetHolderResponse\x12\\\n" +
-	"\x0fReportOtherLogs\x12#.covenant.v1.ReportOtherLogsRequest\x1a$.covenant.v1.ReportOtherLogsResponseB[\n" +
+	"\x0fReportOtherLogs\x12#.covenant.v1.ReportOtherLogsRequest\x1a$.covenant.v1.ReportOtherLogsResponse2\xbb\x01\n" +
+	"\x0fEvidenceService\x12P\n" +
+	"\vCompareLogs\x12\x1f.covenant.v1.CompareLogsRequest\x1a .covenant.v1.CompareLogsResponse\x12V\n" +
+	"\rReleaseProofs\x12!.covenant.v1.ReleaseProofsRequest\x1a\".covenant.v1.ReleaseProofsResponseB[\n" +
 	"\vcovenant.v1B\x13AdmissionOuterClassZ7covenant.example/covenant.git/participant/go/covenantv1b\x06proto3"
 
 var (
@@ -357,32 +791,53 @@ func file_covenant_v1_admission_proto_rawDescGZIP() []byte {
 	return file_covenant_v1_admission_proto_rawDescData
 }
 
-var file_covenant_v1_admission_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_covenant_v1_admission_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_covenant_v1_admission_proto_goTypes = []any{
 	(*GetHolderRequest)(nil),        // 0: covenant.v1.GetHolderRequest
 	(*GetHolderResponse)(nil),       // 1: covenant.v1.GetHolderResponse
 	(*ReportOtherLogsRequest)(nil),  // 2: covenant.v1.ReportOtherLogsRequest
 	(*ReportOtherLogsResponse)(nil), // 3: covenant.v1.ReportOtherLogsResponse
 	(*OtherLog)(nil),                // 4: covenant.v1.OtherLog
-	(*Lineage)(nil),                 // 5: covenant.v1.Lineage
-	(*Floor)(nil),                   // 6: covenant.v1.Floor
-	(*timestamppb.Timestamp)(nil),   // 7: google.protobuf.Timestamp
+	(*CompareLogsRequest)(nil),      // 5: covenant.v1.CompareLogsRequest
+	(*CompareLogsResponse)(nil),     // 6: covenant.v1.CompareLogsResponse
+	(*LogEvidence)(nil),             // 7: covenant.v1.LogEvidence
+	(*Partner)(nil),                 // 8: covenant.v1.Partner
+	(*ReleaseProofsRequest)(nil),    // 9: covenant.v1.ReleaseProofsRequest
+	(*ReleaseProofsResponse)(nil),   // 10: covenant.v1.ReleaseProofsResponse
+	(*Lineage)(nil),                 // 11: covenant.v1.Lineage
+	(*Floor)(nil),                   // 12: covenant.v1.Floor
+	(*timestamppb.Timestamp)(nil),   // 13: google.protobuf.Timestamp
+	(*Incarnation)(nil),             // 14: covenant.v1.Incarnation
 }
 var file_covenant_v1_admission_proto_depIdxs = []int32{
-	5, // 0: covenant.v1.GetHolderResponse.identity:type_name -> covenant.v1.Lineage
-	4, // 1: covenant.v1.ReportOtherLogsRequest.logs:type_name -> covenant.v1.OtherLog
-	5, // 2: covenant.v1.OtherLog.log:type_name -> covenant.v1.Lineage
-	6, // 3: covenant.v1.OtherLog.low_water:type_name -> covenant.v1.Floor
-	7, // 4: covenant.v1.OtherLog.stored:type_name -> google.protobuf.Timestamp
-	0, // 5: covenant.v1.AdmissionService.GetHolder:input_type -> covenant.v1.GetHolderRequest
-	2, // 6: covenant.v1.AdmissionService.ReportOtherLogs:input_type -> covenant.v1.ReportOtherLogsRequest
-	1, // 7: covenant.v1.AdmissionService.GetHolder:output_type -> covenant.v1.GetHolderResponse
-	3, // 8: covenant.v1.AdmissionService.ReportOtherLogs:output_type -> covenant.v1.ReportOtherLogsResponse
-	7, // [7:9] is the sub-list for method output_type
-	5, // [5:7] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	11, // 0: covenant.v1.GetHolderResponse.identity:type_name -> covenant.v1.Lineage
+	4,  // 1: covenant.v1.ReportOtherLogsRequest.logs:type_name -> covenant.v1.OtherLog
+	11, // 2: covenant.v1.OtherLog.log:type_name -> covenant.v1.Lineage
+	12, // 3: covenant.v1.OtherLog.low_water:type_name -> covenant.v1.Floor
+	13, // 4: covenant.v1.OtherLog.stored:type_name -> google.protobuf.Timestamp
+	2,  // 5: covenant.v1.CompareLogsRequest.report:type_name -> covenant.v1.ReportOtherLogsRequest
+	7,  // 6: covenant.v1.CompareLogsRequest.evidence:type_name -> covenant.v1.LogEvidence
+	11, // 7: covenant.v1.CompareLogsRequest.log:type_name -> covenant.v1.Lineage
+	11, // 8: covenant.v1.CompareLogsResponse.closed:type_name -> covenant.v1.Lineage
+	14, // 9: covenant.v1.CompareLogsResponse.start:type_name -> covenant.v1.Incarnation
+	12, // 10: covenant.v1.LogEvidence.partners_since:type_name -> covenant.v1.Floor
+	8,  // 11: covenant.v1.LogEvidence.partners:type_name -> covenant.v1.Partner
+	12, // 12: covenant.v1.Partner.mark:type_name -> covenant.v1.Floor
+	12, // 13: covenant.v1.ReleaseProofsRequest.low_water:type_name -> covenant.v1.Floor
+	8,  // 14: covenant.v1.ReleaseProofsResponse.partners:type_name -> covenant.v1.Partner
+	0,  // 15: covenant.v1.AdmissionService.GetHolder:input_type -> covenant.v1.GetHolderRequest
+	2,  // 16: covenant.v1.AdmissionService.ReportOtherLogs:input_type -> covenant.v1.ReportOtherLogsRequest
+	5,  // 17: covenant.v1.EvidenceService.CompareLogs:input_type -> covenant.v1.CompareLogsRequest
+	9,  // 18: covenant.v1.EvidenceService.ReleaseProofs:input_type -> covenant.v1.ReleaseProofsRequest
+	1,  // 19: covenant.v1.AdmissionService.GetHolder:output_type -> covenant.v1.GetHolderResponse
+	3,  // 20: covenant.v1.AdmissionService.ReportOtherLogs:output_type -> covenant.v1.ReportOtherLogsResponse
+	6,  // 21: covenant.v1.EvidenceService.CompareLogs:output_type -> covenant.v1.CompareLogsResponse
+	10, // 22: covenant.v1.EvidenceService.ReleaseProofs:output_type -> covenant.v1.ReleaseProofsResponse
+	19, // [19:23] is the sub-list for method output_type
+	15, // [15:19] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_covenant_v1_admission_proto_init() }
@@ -397,9 +852,9 @@ func file_covenant_v1_admission_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_covenant_v1_admission_proto_rawDesc), len(file_covenant_v1_admission_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   11,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_covenant_v1_admission_proto_goTypes,
 		DependencyIndexes: file_covenant_v1_admission_proto_depIdxs,

@@ -169,3 +169,151 @@ var AdmissionService_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "covenant/v1/admission.proto",
 }
+
+const (
+	EvidenceService_CompareLogs_FullMethodName   = "/covenant.v1.EvidenceService/CompareLogs"
+	EvidenceService_ReleaseProofs_FullMethodName = "/covenant.v1.EvidenceService/ReleaseProofs"
+)
+
+// EvidenceServiceClient is the client API for EvidenceService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// What an agent calls so that its database can show another one's loss when the log is gone too (losses.md).
+type EvidenceServiceClient interface {
+	// As ReportOtherLogs, for a database that stores its partners.
+	CompareLogs(ctx context.Context, in *CompareLogsRequest, opts ...grpc.CallOption) (*CompareLogsResponse, error)
+	// Says which proofs are no longer needed, and what the database must store in their place (A10).
+	ReleaseProofs(ctx context.Context, in *ReleaseProofsRequest, opts ...grpc.CallOption) (*ReleaseProofsResponse, error)
+}
+
+type evidenceServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewEvidenceServiceClient(cc grpc.ClientConnInterface) EvidenceServiceClient {
+	return &evidenceServiceClient{cc}
+}
+
+func (c *evidenceServiceClient) CompareLogs(ctx context.Context, in *CompareLogsRequest, opts ...grpc.CallOption) (*CompareLogsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CompareLogsResponse)
+	err := c.cc.Invoke(ctx, EvidenceService_CompareLogs_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *evidenceServiceClient) ReleaseProofs(ctx context.Context, in *ReleaseProofsRequest, opts ...grpc.CallOption) (*ReleaseProofsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReleaseProofsResponse)
+	err := c.cc.Invoke(ctx, EvidenceService_ReleaseProofs_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// EvidenceServiceServer is the server API for EvidenceService service.
+// All implementations must embed UnimplementedEvidenceServiceServer
+// for forward compatibility.
+//
+// What an agent calls so that its database can show another one's loss when the log is gone too (losses.md).
+type EvidenceServiceServer interface {
+	// As ReportOtherLogs, for a database that stores its partners.
+	CompareLogs(context.Context, *CompareLogsRequest) (*CompareLogsResponse, error)
+	// Says which proofs are no longer needed, and what the database must store in their place (A10).
+	ReleaseProofs(context.Context, *ReleaseProofsRequest) (*ReleaseProofsResponse, error)
+	mustEmbedUnimplementedEvidenceServiceServer()
+}
+
+// UnimplementedEvidenceServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedEvidenceServiceServer struct{}
+
+func (UnimplementedEvidenceServiceServer) CompareLogs(context.Context, *CompareLogsRequest) (*CompareLogsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CompareLogs not implemented")
+}
+func (UnimplementedEvidenceServiceServer) ReleaseProofs(context.Context, *ReleaseProofsRequest) (*ReleaseProofsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReleaseProofs not implemented")
+}
+func (UnimplementedEvidenceServiceServer) mustEmbedUnimplementedEvidenceServiceServer() {}
+func (UnimplementedEvidenceServiceServer) testEmbeddedByValue()                         {}
+
+// UnsafeEvidenceServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to EvidenceServiceServer will
+// result in compilation errors.
+type UnsafeEvidenceServiceServer interface {
+	mustEmbedUnimplementedEvidenceServiceServer()
+}
+
+func RegisterEvidenceServiceServer(s grpc.ServiceRegistrar, srv EvidenceServiceServer) {
+	// If the following call panics, it indicates UnimplementedEvidenceServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&EvidenceService_ServiceDesc, srv)
+}
+
+func _EvidenceService_CompareLogs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CompareLogsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(EvidenceServiceServer).CompareLogs(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: EvidenceService_CompareLogs_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(EvidenceServiceServer).CompareLogs(ctx, req.(*CompareLogsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _EvidenceService_ReleaseProofs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReleaseProofsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(EvidenceServiceServer).ReleaseProofs(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: EvidenceService_ReleaseProofs_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(EvidenceServiceServer).ReleaseProofs(ctx, req.(*ReleaseProofsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// EvidenceService_ServiceDesc is the grpc.ServiceDesc for EvidenceService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var EvidenceService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "covenant.v1.EvidenceService",
+	HandlerType: (*EvidenceServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "CompareLogs",
+			Handler:    _EvidenceService_CompareLogs_Handler,
+		},
+		{
+			MethodName: "ReleaseProofs",
+			Handler:    _EvidenceService_ReleaseProofs_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "covenant/v1/admission.proto",
+}

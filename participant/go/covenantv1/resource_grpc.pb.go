@@ -33,6 +33,9 @@ type ResourceServiceClient interface {
 	// Takes the branches that a resource lists, and says which of them to finish. An undecided transaction that is past
 	// its deadline is aborted first. The first call registers the name. The name of a participant or of a database's agent
 	// is FAILED_PRECONDITION, with the reason NAME_IN_USE.
+	//
+	// The header `covenant-scan` has up to three words (X9). `at=ADDRESS` says which resource manager was scanned.
+	// `after=MILLISECONDS` is the `now` of an answer that came before the scan began. `last` says that the replica stops.
 	ScanResource(ctx context.Context, in *ScanResourceRequest, opts ...grpc.CallOption) (*ScanResourceResponse, error)
 }
 
@@ -63,6 +66,9 @@ type ResourceServiceServer interface {
 	// Takes the branches that a resource lists, and says which of them to finish. An undecided transaction that is past
 	// its deadline is aborted first. The first call registers the name. The name of a participant or of a database's agent
 	// is FAILED_PRECONDITION, with the reason NAME_IN_USE.
+	//
+	// The header `covenant-scan` has up to three words (X9). `at=ADDRESS` says which resource manager was scanned.
+	// `after=MILLISECONDS` is the `now` of an answer that came before the scan began. `last` says that the replica stops.
 	ScanResource(context.Context, *ScanResourceRequest) (*ScanResourceResponse, error)
 	mustEmbedUnimplementedResourceServiceServer()
 }

@@ -57,10 +57,10 @@ pub trait Steps<E>: Sources<E> {
     fn has_any_row(&mut self) -> impl Pending<bool, E>;
     /// Stores an incarnation with this counter and new random bits, if the row's is still that of `last`.
     fn raise(&mut self, last: Option<Row>, counter: u64) -> impl Pending<Incarnation, E>;
-    /// Reports what the database remembers of other logs. Says whether the coordinator can name partners.
-    fn report_other_logs(&mut self, is_first: bool) -> impl Pending<bool, E>;
-    /// Says Hello, and waits until the log has welcomed the agent.
-    fn hello(&mut self, hello: Hello) -> impl Pending<(), E>;
+    /// Reports what the database remembers of other logs. Gives the coordinator's start, unless it is too old to name partners.
+    fn report_other_logs(&mut self, is_first: bool) -> impl Pending<Option<Incarnation>, E>;
+    /// Says Hello, and waits until the log has welcomed the agent. Gives the coordinator's start.
+    fn hello(&mut self, hello: Hello) -> impl Pending<Incarnation, E>;
     /// Reads the row's coverage, and the proofs of this log whose deadline has not passed.
     fn leftovers(&mut self) -> impl Pending<(Coverage, Vec<BranchId>), E>;
 }
@@ -144,7 +144,7 @@ impl Joining {
         if last.is_none() && !log.former.is_empty() {
             (found, proven) = self.compare(log, identity, marks.low_water, steps).await?;
         }
-        let names_partners = steps.report_other_logs(position == 0).await?;
+        let reported_to = steps.report_other_logs(position == 0).await?;
         self.connections += 1;
         let seen = Seen {
             lineage: log.lineage,
@@ -160,8 +160,11 @@ impl Joining {
             supports_presumed_commit: false,
         };
         self.was_turned_away = true;
-        steps.hello(hello).await?;
+        let start = steps.hello(hello).await?;
         self.was_turned_away = false;
+        if reported_to.is_some_and(|other| other != start) {
+            return Err(Stop::Restarted.into());
+        }
         // The name was retired after the inventory, so the losses are not final yet. The session would erase their evidence.
         if found == Found::OldCopy && log.acknowledged != steps.acknowledged().await? {
             return Err(Stop::Retired.into());
@@ -173,11 +176,7 @@ impl Joining {
             low_water: row.marks.low_water,
             ..compared
         };
-        let mut progress = Progress::new(
-            log.lineage,
-            stored,
-            names_partners.then_some((coverage, leftovers)),
-        );
+        let mut progress = Progress::new(log.lineage, stored, reported_to.map(|_| (coverage, leftovers)));
         progress.note_proven(proven);
         Ok(progress)
     }

@@ -24,6 +24,8 @@ pub enum Stop {
     Restored,
     /// The name was retired after the inventory.
     Retired,
+    /// The coordinator has started again since the report of other logs, and has not got it.
+    Restarted,
 }
 
 /// An agent's row of marks for one log.
@@ -275,6 +277,7 @@ impl Progress {
     /// cast doubt on the partners that have deleted theirs.
     pub fn leftovers(&mut self, now: UnixMillis) -> Vec<BranchId> {
         self.leftovers.retain(|one| one.deadline >= now);
+        self.leftovers.sort_by_key(|one| one.created);
         self.leftovers.clone()
     }
 

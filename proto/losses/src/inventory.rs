@@ -113,7 +113,10 @@ impl Losses {
                     && !wanted.contains_key(place)
             })?;
             let is_checked = match loss.until {
-                Some(_) => !loss.id.ends_with(&format!("-{}", inventory.mark())),
+                // A still older copy disproves nothing, but its own span includes this one.
+                Some(_) => mark_of(loss).is_none_or(|mark| {
+                    mark < inventory.low_water || is_old_copy && mark != inventory.low_water
+                }),
                 None => millis(loss.time) >= Some(inventory.retained_since),
             };
             let withdrawn = is_checked || (inventory.has_acknowledged && !is_old_copy);
@@ -125,6 +128,15 @@ impl Losses {
         };
         self.entries.iter().filter_map(review).collect()
     }
+}
+
+/// The mark in the id of a span.
+fn mark_of(span: &Loss) -> Option<Floor> {
+    let (counter, seq) = span.id.split_once('-')?.1.split_once('.')?;
+    Some(Floor {
+        counter: counter.parse().ok()?,
+        seq: seq.parse().ok()?,
+    })
 }
 
 impl Inventory {

@@ -222,12 +222,16 @@ impl LossMachine {
         let (mut records, is_old_copy) = facts.losses.plan(&inventory);
         // A span is listed only while a loss is news, so it must not be what an interruption leaves out.
         records.sort_by_key(|one| one.loss.as_ref().is_none_or(|loss| loss.until.is_none()));
+        let is_joining = !is_old_copy && !records.is_empty();
         let is_old_copy = (records.len() <= most).then_some(is_old_copy);
         records.truncate(most);
         let is_beside_holder = is_other && facts.is_connected(name);
         let database = self.database(facts, name);
         if is_other {
             database.whole_copy = inventory.is_whole().then_some(*identity);
+        }
+        if is_joining {
+            database.expected_until = facts.uptime + REJOIN_MS;
         }
         if !is_beside_holder {
             (database.is_accepted, database.low_water) = (is_old_copy == Some(false), *low_water);

@@ -147,7 +147,8 @@ impl Log {
     /// Whether something has committed under it, and a successor would have closed it and has not.
     fn is_open(&self) -> bool {
         let is_used = self.has_commits() && self.has_time()
-            || self.databases.values().any(|one| !one.proven.is_empty());
+            || self.databases.values().any(|one| !one.proven.is_empty())
+            || self.evidence.values().any(|one| !one.partners.is_empty());
         is_used && self.evidence.values().any(|one| one.since.is_some()) && !self.is_closed()
     }
 
@@ -302,9 +303,12 @@ impl OtherLogs {
     fn sort(&self, losses: &Losses, own: &OwnLog<'_>) -> (Vec<Entry<'_>>, Vec<Entry<'_>>) {
         let all = self.logs.iter().map(|(lineage, log)| (*lineage, log));
         let (former, foreign): (Vec<_>, Vec<_>) = all.partition(|(lineage, _)| own.former.contains(lineage));
-        // A log that was closed before another coordinator's is that one's past.
+        // A log that another coordinator has closed is that one's past.
         let has_neighbour = foreign.iter().any(|(_, log)| log.is_alive(own));
-        let is_others = |(_, log): &Entry<'_>| log.is_alive(own) || has_neighbour && log.is_closed();
+        let is_settled = |lineage| losses.with_id(id(REPLACED, lineage)).any(|one| one.settled);
+        let is_others = |(lineage, log): &Entry<'_>| {
+            log.is_alive(own) || has_neighbour && log.is_closed() && !is_settled(*lineage)
+        };
         let (cleared, mut dead): (Vec<_>, Vec<_>) = foreign.into_iter().partition(is_others);
         dead.retain(|(lineage, log)| log.came_first || is_listed(losses, *lineage) || !log.has_commits());
         // An older version closes no log, so each is taken to be closed by the next. One without times was lost before

@@ -109,3 +109,77 @@ impl Scans {
                 .all(|one| is_after(one) || one.at.0 + SILENCE_MS < time)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn broker() -> Name {
+        Name::new("broker").unwrap()
+    }
+
+    fn scan(address: &str, ids: &str) -> Scan {
+        let branch = |id: &str| DatabaseBranch {
+            xa_id: id.into(),
+            transaction_id: id.into(),
+            ..DatabaseBranch::default()
+        };
+        Scan {
+            address: address.into(),
+            branches: ids.split_whitespace().map(branch).collect(),
+            ..Scan::default()
+        }
+    }
+
+    #[test]
+    fn x9_a_scan_replaces_only_those_that_may_be_of_its_own_resource_manager() {
+        let last = |scan| Scan {
+            is_last: true,
+            ..scan
+        };
+        for (first, second, shown, neglected) in [
+            (scan("a", "t1"), scan("a", ""), "", None),
+            (scan("a", "t1"), scan("b", "t2"), "t1 t2", Some(("a", 70_000))),
+            (scan("a", ""), scan("b", ""), "", Some(("a", 70_000))),
+            (scan("a", "t1 t2"), scan("alias", "t2"), "t2", None),
+            (scan("", "t1"), scan("b", ""), "", None),
+            (last(scan("a", "")), scan("b", ""), "", None),
+            (last(scan("a", "t1")), scan("b", ""), "t1", Some(("a", 70_000))),
+        ] {
+            let (mut scans, case) = (Scans::default(), format!("{first:?} {second:?}"));
+            scans.note(&broker(), first, (0, 0));
+            let all = scans.note(&broker(), second, (70_000, 70_000));
+            assert_eq!(
+                Vec::from_iter(all.iter().map(|one| &*one.xa_id)).join(" "),
+                shown,
+                "{case}"
+            );
+            assert_eq!(scans.neglected(&broker(), 70_000), neglected, "{case}");
+        }
+    }
+
+    #[test]
+    fn x9_an_absence_counts_only_in_whole_scans_that_began_later_at_every_address_of_that_time() {
+        let mut scans = Scans::default();
+        assert!(!scans.are_after(&broker(), 0));
+        for (address, after, is_cut, at, covered) in [
+            ("a", Some(20_000), false, 22_000, [true, false, false]),
+            ("a", None, false, 22_000, [false, false, false]),
+            ("b", Some(50_000), false, 52_000, [false, false, true]),
+            ("a", Some(50_000), true, 52_000, [false, false, false]),
+            ("a", None, false, 60_000, [true, true, true]),
+        ] {
+            scans.note(
+                &broker(),
+                Scan {
+                    after,
+                    is_cut,
+                    ..scan(address, "")
+                },
+                (at, at),
+            );
+            let found = [19_000, 21_000, 40_000].map(|decided| scans.are_after(&broker(), decided));
+            assert_eq!(found, covered, "{address} at {at}");
+        }
+    }
+}

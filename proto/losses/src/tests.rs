@@ -192,3 +192,16 @@ fn a15_what_cannot_be_named_is_listed_as_a_span_of_time() {
     );
     assert_eq!(losses.of_key(&orders(), "any key"), Some("unlisted-1.1"));
 }
+
+#[test]
+fn a15_a_span_is_withdrawn_by_a_newer_copy_and_not_by_a_still_older_one() {
+    for (mark, listed) in [(6, ""), (4, "unknown-1.5")] {
+        let (losses, mut inventory) = (&mut Losses::default(), lacking(5..5));
+        (inventory.lacks_newest, inventory.known_since) = (true, Some(9_000));
+        take(losses, &inventory);
+        assert_eq!(
+            take(losses, &retired(lacking(mark..mark))),
+            (false, listed.into())
+        );
+    }
+}

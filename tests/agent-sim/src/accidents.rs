@@ -260,11 +260,14 @@ impl World {
             .is_some_and(|rows| !rows.partners.is_empty())
     }
 
+    /// A real library prepares nothing before the agent has joined, so a branch without its row is left out.
     fn committed_branches(&self) -> Vec<BranchId> {
-        self.databases
-            .iter()
-            .flat_map(|one| one.those(|one| one.state == State::Committed))
-            .collect()
+        let of = |database: &Database| {
+            let mut all = database.those(|one| one.state == State::Committed);
+            all.retain(|id| database.row(id.log).is_some());
+            all
+        };
+        self.databases.iter().flat_map(of).collect()
     }
 
     /// Checks the claim that this database has lost its part of a transaction.

@@ -121,16 +121,11 @@ impl World {
     fn ask(&mut self, at: usize) -> Checked {
         let listed = self.broker.replicas[at].listing.take().unwrap_or_default();
         self.coordinate_resource(ResourceEvent::Register(name()))?;
-        let began = if self.has(Plant::TrustLateScan) {
-            self.now
-        } else {
-            self.broker.replicas[at].listed_at.0
-        };
         let mut scan = Scan {
-            after: Some(began),
+            after: Some(self.broker.replicas[at].listed_at.0),
             ..Scan::default()
         };
-        for (id, _) in &listed {
+        for (id, _) in listed.iter().filter(|_| !self.has(Plant::IgnoreScans)) {
             let shown = scan.branches.push_mut(Default::default());
             (shown.xa_id, shown.transaction_id) = (id.number.to_string(), id.transaction_id.to_string());
         }

@@ -1,9 +1,9 @@
 //! Runs the real machines of the agent and the coordinator in a simulated world with faults, and checks protocol.md, sections 15, 17 and 18.
 //!
 //! A database is only its list of prepared branches and its proofs here. SQL, locks, sessions of a database, operators'
-//! commands other than retiring a name, quarantined records, lasting failures, limits and lists of several branches are not simulated.
-//! Odd seeds also have accidents: databases and the coordinator's log go back to earlier states. Every third seed has an XA
-//! resource too, and two of five have a reader of snapshots.
+//! commands other than retiring and settling, quarantined records, lasting failures, limits and lists of several branches are not simulated.
+//! Odd seeds also have accidents: databases and the coordinator's log go back to earlier states, between any two steps of a
+//! join, a sweep or a settlement. Every third seed has an XA resource too, and two of five have a reader of snapshots.
 #![allow(clippy::print_stdout, reason = "the report is this program's output")]
 
 mod accidents;
@@ -33,8 +33,8 @@ use clap::{Parser, ValueEnum};
 use world::{Budget, Checked, Plant, Setup};
 
 /// From so many seeds on, each of the situations must have happened: otherwise the checks prove little.
-const ENOUGH_SEEDS: u64 = 1_000;
-const SITUATIONS: [&str; 25] = [
+const ENOUGH_SEEDS: u64 = 5_000;
+const SITUATIONS: [&str; 33] = [
     "a resource's branch is left to an operator",
     "a resource's mismatch is recorded",
     "a scan commits",
@@ -44,17 +44,25 @@ const SITUATIONS: [&str; 25] = [
     "commit waited for a hold",
     "committed again",
     "committed",
+    "doubt listed",
     "finished while refused",
     "foreign branch shown",
+    "key unconfirmed after an early answer",
     "leftover released",
+    "log closed",
     "log that was put back found",
     "loss listed",
     "loss reported",
+    "loss settled",
     "lost key refused",
     "mismatch found",
     "old copy refused",
     "proof deleted",
+    "replaced log listed",
+    "retired during a join",
     "second claim aborted",
+    "session ended by its checks",
+    "settlement waits",
     "snapshot refused for a prepared branch",
     "snapshot with a commit",
     "span of time listed",

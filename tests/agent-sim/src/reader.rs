@@ -64,12 +64,14 @@ impl World {
             self.see("snapshot refused for a prepared branch");
             return self.release().map(drop);
         }
+        let has_losses =
+            server.beside.0.losses.casts_doubt_on(&name(at)) && !self.has(Plant::HoldIgnoresLosses);
         let agent = self
             .agents
             .iter()
             .position(|one| (one.server, one.database) == (0, at) && one.is_connected);
         let checks = self.setup.has_accidents && !self.has(Plant::HoldUnconfirmed);
-        if checks && agent.is_none_or(|agent| self.store(agent, 0, Floor::default()).is_err()) {
+        if has_losses || checks && agent.is_none_or(|agent| self.store(agent, 0, Floor::default()).is_err()) {
             return self.release().map(drop);
         }
         self.databases[at].stamp.0 = self.reader.0.id;

@@ -60,6 +60,7 @@ pub(crate) fn simulate(
                         | Move::Report(_)
                         | Move::Broker(Step::List(_))
                 ) || matches!(one, Move::Perform(at, _) if *at == slow)
+                    || matches!(one, Move::Connect(at) if *at == slow && world.agents[*at].is_connected)
             };
             moves.retain(|one| !is_rare(one));
         }

@@ -239,23 +239,34 @@ impl Steps<Ended> for Servers<'_> {
         self.step(raise).await
     }
 
-    async fn report_other_logs(&mut self, is_first: bool) -> Answered<bool> {
+    async fn report_other_logs(&mut self, is_first: bool) -> Answered<Option<Incarnation>> {
         if !self.world.setup.has_accidents {
-            return Ok(false);
+            return Ok(None);
         }
         let logs = self
             .step(|this| Ok(this.world.other_logs(this.agent, this.log)))
             .await?;
         let has_evidence = logs.1.is_some();
-        let is_taken = self
-            .durably(|this| this.world.compare_logs(this.agent, logs, is_first))
-            .await?;
-        is_taken.then_some(has_evidence).ok_or(Ended::Unanswered)
+        let report = |this: &mut Self| {
+            let is_taken = this.world.compare_logs(this.agent, logs, is_first)?;
+            Ok(is_taken.then(|| this.server().machine.incarnation()))
+        };
+        let start = self.durably(report).await?.ok_or(Ended::Unanswered)?;
+        Ok(has_evidence.then_some(start))
     }
 
-    async fn hello(&mut self, hello: Hello) -> Answered<()> {
-        let is_welcomed = self.step(|this| this.world.hello(this.agent, hello)).await?;
-        is_welcomed.then_some(()).ok_or(Ended::Unanswered)
+    async fn hello(&mut self, hello: Hello) -> Answered<Incarnation> {
+        let say = |this: &mut Self| {
+            // The others can see a session now, which may not last.
+            if this.pause_at != usize::MAX {
+                this.pause_at = this.used + 1;
+            }
+            Ok(this
+                .world
+                .hello(this.agent, hello)?
+                .then(|| this.server().machine.incarnation()))
+        };
+        self.step(say).await?.ok_or(Ended::Unanswered)
     }
 
     async fn leftovers(&mut self) -> Answered<(Coverage, Vec<BranchId>)> {

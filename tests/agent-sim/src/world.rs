@@ -92,8 +92,8 @@ pub(crate) enum Plant {
     StoreUnchecked,
     /// A23: proofs are deleted without storing their partners.
     NoPartners,
-    /// X9: a scan counts as if it had begun when it arrives.
-    TrustLateScan,
+    /// A10: a proof is deleted whatever the scans of a resource list.
+    IgnoreScans,
     /// X4: a scan rolls back after NOT_FOUND, without a fence.
     ScanWithoutFence,
     /// X5: a scan rolls back after UNKNOWN or EXPIRED.

@@ -119,7 +119,7 @@ async fn a22_a_whole_dump_keeps_its_proofs_although_the_agent_was_about_to_delet
         ),
     ] {
         let (mut delay, mut restore) = (database.admin_session().await?, database.admin_session().await?);
-        let read = format!("BEGIN; SELECT low_seq FROM {prefix}mark WHERE tag NOT LIKE 't%' FOR UPDATE");
+        let read = format!("BEGIN; SELECT low_seq FROM {prefix}mark WHERE incarnation > 0 FOR UPDATE");
         let (mark, before): (u64, _) = (delay.value(&read).await?, joins());
         place(&databases, item).await?;
         let keep = format!("BEGIN; SELECT * FROM {prefix}proof FOR UPDATE");
@@ -128,7 +128,7 @@ async fn a22_a_whole_dump_keeps_its_proofs_although_the_agent_was_about_to_delet
         let deleting = format!("SELECT 1 FROM {queries} LIKE 'DELETE%proof%'");
         eventually(async || delay.value::<u8>(&deleting).await).await?;
         // This is what a dump from the moment before the sweep has.
-        let go_back = format!("UPDATE {prefix}mark SET low_seq = {mark} WHERE tag NOT LIKE 't%'; COMMIT");
+        let go_back = format!("UPDATE {prefix}mark SET low_seq = {mark} WHERE incarnation > 0; COMMIT");
         restore.run(&go_back).await?;
         eventually(async || (joins() > before).then_some(()).with_context(|| agents.tail())).await?;
         databases.shows(0, "reconcile", "affected=[]").await?;
@@ -326,7 +326,13 @@ async fn a23_a_restored_coordinator_doubts_only_a_database_that_is_behind() -> R
         crate::operators::restored::restore(&mut databases).await?;
         let report = databases.covenant("reconcile -o json").await?.json()?;
         match is_behind {
-            true => report.has(r#"affected.0.state=UNKNOWN affected.0.lacks=["stock"]"#)?,
+            true => {
+                report.has(r#"affected.0.state=UNKNOWN affected.0.lacks=["stock"]"#)?;
+                contains(
+                    report.text("affected.0.detail")?,
+                    &["has recorded commits together with"],
+                )?;
+            }
             false => report.has("affected=[]")?,
         }
     }
@@ -344,6 +350,22 @@ async fn a23_the_log_of_a_coordinator_that_shares_the_databases_is_listed_only_u
         .json(1, "status")
         .await?
         .has("total_needs=1 needs.0.code=LOG_REPLACED")?;
+    // Another team shares only "stock". Its own database took no part in the first log's commits.
+    let (billing, directory) = (Database::postgres("billing", &[]).await?, scratch()?);
+    let lineage = first.json(0, "status").await?.text("lineage")?.to_owned();
+    for (dir, named, exit, needs) in [
+        ("a", "0".repeat(32), 1, "total_needs=1 needs.0.code=LOG_REPLACED"),
+        ("b", lineage, 0, "needs=[]"),
+    ] {
+        let team =
+            Launch::coordinator(&directory.path().join(dir))?.argument(&format!("--shared-with={named}"));
+        let team = team
+            .with_database(&billing)
+            .with_database(&first.stock)
+            .start()
+            .await?;
+        eventually(async || team.json(exit, "status").await?.has(&format!("joined=2 {needs}"))).await?;
+    }
     place(&first, 2).await?;
     second.shows(0, "status", "needs=[]").await?;
     first.json(0, "status").await?.has("needs=[]")

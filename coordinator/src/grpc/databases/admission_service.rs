@@ -58,8 +58,14 @@ impl EvidenceService for AdmissionApi {
             return Err(invalid("evidence", why));
         }
         let given = given.into_iter().map(evidence).collect();
-        let closed = self.compare(peer, report, Some((ids::from_lineage(request.log.unwrap_or_default()), given))).await?;
-        Ok(Response::new(CompareLogsResponse { closed }))
+        let answer = self
+            .compare(
+                peer,
+                report,
+                Some((ids::from_lineage(request.log.unwrap_or_default()), given)),
+            )
+            .await?;
+        Ok(Response::new(answer))
     }
 
     async fn release_proofs(&self, request: Request<ReleaseProofsRequest>) -> Rpc<ReleaseProofsResponse> {
@@ -94,13 +100,13 @@ impl EvidenceService for AdmissionApi {
 }
 
 impl AdmissionApi {
-    /// Returns the closed logs, once all that follows from the report is durable.
+    /// Answers once all that follows from the report is durable.
     async fn compare(
         &self,
         peer: Peer,
         report: ReportOtherLogsRequest,
         evidence: Option<(rules::Lineage, Vec<Evidence>)>,
-    ) -> Result<Vec<Lineage>, Status> {
+    ) -> Result<CompareLogsResponse, Status> {
         let ReportOtherLogsRequest {
             database,
             logs,
@@ -116,16 +122,19 @@ impl AdmissionApi {
         let take = move |driver: &mut Driver| {
             let records = driver
                 .step_losses(|losses, driver| losses.other_logs(driver.facts(), &name, reported, first));
-            let records = records.ok_or_else(|| Status::unavailable("the log was replaced since the agent asked for it"))?;
+            let records = records
+                .ok_or_else(|| Status::unavailable("the log was replaced since the agent asked for it"))?;
             records.into_iter().for_each(|record| write(driver, record));
-            Ok((
-                driver.databases.losses.closed_logs(driver.facts()),
-                driver.losses_durable(),
-            ))
+            let closed = driver.databases.losses.closed_logs(driver.facts());
+            let answer = CompareLogsResponse {
+                closed: closed.into_iter().map(ids::lineage).collect(),
+                start: Some(ids::incarnation(driver.machine.incarnation())),
+            };
+            Ok((answer, driver.losses_durable()))
         };
-        let (closed, durable) = self.0.call(take).await?;
+        let (answer, durable) = self.0.call(take).await?;
         durable.await;
-        Ok(closed.into_iter().map(ids::lineage).collect())
+        Ok(answer)
     }
 }
 

@@ -49,6 +49,10 @@ pub(super) struct Sweeps {
 }
 
 impl Sweeps {
+    pub(super) fn is_thorough(&self) -> bool {
+        self.count.is_multiple_of(SWEEPS_PER_THOROUGH_ONE)
+    }
+
     /// The first mark after a loss was settled is stored at once. Until then, an inventory would list that loss again.
     pub(super) fn note_low_water(&mut self, mark: Floor) {
         if self.low_water == Floor::default() && mark != self.low_water {
@@ -72,7 +76,7 @@ impl Session<'_> {
     pub(super) fn plan_sweep(&mut self, now: UnixMillis) -> Sweep {
         let sweeps = &mut self.sweeps;
         (sweeps.count, sweeps.now) = (sweeps.count + 1, now);
-        let is_thorough = sweeps.count.is_multiple_of(SWEEPS_PER_THOROUGH_ONE);
+        let is_thorough = sweeps.is_thorough();
         let stored = self.work.progress.stored();
         let (position, mark) = (stored.position, stored.low_water);
         // The mark of an idle database is stored too, because the next inventory reads all commits above it.

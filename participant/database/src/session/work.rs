@@ -199,10 +199,15 @@ impl<'a> Work<'a> {
     }
 
     /// Stores the step's mark, and deletes the proofs below it that are no longer evidence (A10).
-    pub(super) async fn delete_proofs(&self, step: Step, branches: Vec<BranchId>) -> Result<Answer, Error> {
+    pub(super) async fn delete_proofs(
+        &self,
+        step: Step,
+        branches: Vec<BranchId>,
+        is_thorough: bool,
+    ) -> Result<Answer, Error> {
         self.write(async |connection| self.progress.store(connection, step).await)
             .await?;
-        let found = self.release(&branches, Some(step.low_water)).await?;
+        let found = self.release(&branches, Some(step.low_water), is_thorough).await?;
         let marks = Marks::default();
         Ok(Answer::Proofs { found, marks })
     }
@@ -212,12 +217,14 @@ impl<'a> Work<'a> {
         &self,
         branches: &[BranchId],
         proven_below: Option<Floor>,
+        is_thorough: bool,
     ) -> Result<Vec<BranchId>, Error> {
         let (stored, mut kept, mut unfinished) = (self.progress.stored(), Vec::new(), None);
         if !self.progress.rules().has_partners() {
             unfinished = Some(self.coordinator.unfinished().await?);
         }
-        for asked in branches.chunks(MAX_RELEASED) {
+        let mut chunks = branches.chunks(MAX_RELEASED);
+        while let Some(asked) = chunks.next() {
             let release = match &unfinished {
                 Some(ids) => Release::of_unfinished(asked, |id| ids.contains(id)),
                 None => {
@@ -227,6 +234,10 @@ impl<'a> Work<'a> {
                 }
             };
             let [deleted, rest] = release.split(asked, stored, proven_below);
+            // Younger proofs most likely wait for the same thing, and each costs the coordinator a read.
+            if rest.len() == asked.len() && !is_thorough {
+                kept.extend(chunks.by_ref().flatten().cloned());
+            }
             kept.extend(rest);
             if !deleted.is_empty() {
                 let delete = async |connection: &mut Connection| {
@@ -279,7 +290,7 @@ impl<'a> Work<'a> {
         let scan = self.pool.with_oldest(scan).await?;
         drop(turn);
         if !leftovers.is_empty() {
-            match self.release(&leftovers, None).await {
+            match self.release(&leftovers, None, sweep.checks).await {
                 // The next sweep tries again.
                 Err(Error::Statement(_) | Error::Coordinator(_) | Error::Refused(_)) => {}
                 kept => self.progress.rules().keep_leftovers(kept?),

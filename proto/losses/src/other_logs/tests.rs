@@ -2,6 +2,9 @@
 
 use std::ops::Bound;
 
+use covenant_agent::progress::Partner;
+use covenant_agent::xa::Tag;
+
 use super::*;
 use crate::time::millis;
 
@@ -73,6 +76,10 @@ impl Desk {
 
     fn report(&mut self, at: usize, remains: Remains) {
         self.logs.note(&name(at), vec![(LOG, remains)], !self.has_met);
+        self.plan();
+    }
+
+    fn plan(&mut self) {
         let own = OwnLog {
             began: BEGAN,
             former: &self.former,
@@ -270,4 +277,86 @@ fn a23_a_branch_that_an_application_prepares_after_the_loss_hides_nothing() {
             assert_eq!(desk.listed(), expected, "{steps} steps, {at} at {created}");
         }
     }
+}
+
+/// "stock" has swept two commits that it shared with "orders".
+fn evidence(since: Option<Floor>) -> Evidence {
+    let shared = Partner {
+        mark: remains(1, &SWEPT).low_water,
+        created: 40,
+        decided: (40, 2),
+    };
+    Evidence {
+        since,
+        partners: [(Tag::of_pair("stock", "orders"), shared)].into(),
+        ..Evidence::default()
+    }
+}
+
+#[test]
+fn a23_partners_clear_a_database_that_took_no_part_unless_an_older_agent_deleted_proofs() {
+    for (since, expected) in [
+        (Some(Floor::default()), ":log-0 orders:older"),
+        (
+            Some(Floor { counter: 1, seq: 2 }),
+            ":log-0 orders:older third:older",
+        ),
+        (None, ":log-0 orders:older third:older"),
+    ] {
+        let mut desk = Desk::default();
+        desk.logs
+            .note_evidence(&name(1), vec![(LOG, remains(1, &SWEPT), evidence(since))], true);
+        for empty in [0, 2] {
+            desk.logs.note_evidence(&name(empty), Vec::new(), true);
+        }
+        desk.plan();
+        assert_eq!(desk.listed(), expected);
+    }
+}
+
+#[test]
+fn a23_a_neighbour_hides_its_own_past_and_no_log_that_is_still_open() {
+    for (is_shared, is_closed, expected) in [
+        (true, true, ""),
+        (true, false, ":log-0"),
+        (false, true, ":log-f"),
+        (false, false, ":log-0 :log-f"),
+    ] {
+        let (mut desk, known) = (Desk::default(), || evidence(Some(Floor::default())));
+        let later = Remains {
+            stored: Some(BEGAN - 1),
+            ..remains(1, &SWEPT)
+        };
+        let logs = vec![
+            (LOG, remains(1, &SWEPT), Evidence { is_closed, ..known() }),
+            (Lineage(0xf << 124), later, Evidence { is_shared, ..known() }),
+        ];
+        desk.logs.note_evidence(&name(1), logs, true);
+        desk.plan();
+        assert_eq!(desk.listed(), expected);
+    }
+}
+
+#[test]
+fn a23_a_partner_that_comes_after_the_recovery_is_compared_also_beside_a_neighbour() {
+    let (mut desk, known) = (Desk::default(), || evidence(Some(Floor::default())));
+    for is_closed in [false, true] {
+        let logs = vec![
+            (LOG, remains(1, &SWEPT), Evidence { is_closed, ..known() }),
+            (
+                Lineage(0xf << 124),
+                remains(1, &SWEPT),
+                Evidence {
+                    is_shared: true,
+                    ..known()
+                },
+            ),
+        ];
+        desk.logs.note_evidence(&name(1), logs, !is_closed);
+        desk.plan();
+        desk.settle();
+    }
+    desk.logs.note_evidence(&name(0), Vec::new(), true);
+    desk.plan();
+    assert_eq!(desk.listed(), "orders:older");
 }

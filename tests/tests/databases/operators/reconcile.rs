@@ -47,8 +47,6 @@ async fn sql_is_no_difference_but_a_database_that_cannot_be_checked_is() -> Resu
     mixed.operations.push(alice_pays(100));
     mixed.execute().await?.is("COMMITTED")?;
     databases.json(0, &with_ledgers).await?.has(well)?;
-    // A proof that outlasts its agent's session would make the restored coordinator doubt the other database (A23).
-    eventually(async || crate::agent::has_no_proofs(&databases.stock).await).await?;
 
     databases.stock.kill().await?;
     finds(&databases, "kind=DATABASE_UNAVAILABLE participant=stock").await?;
@@ -72,13 +70,6 @@ async fn sql_is_no_difference_but_a_database_that_cannot_be_checked_is() -> Resu
     databases.exits(0, settle).await?.prints(&[&mixed.id])?;
     databases.wait_joined().await?;
     databases.shows(0, "reconcile", well).await?;
-    // Until the agent has stored its new mark, a coordinator from before the settlement finds the loss again.
-    let mark = "SELECT max(low_counter) FROM covenant_agent.mark";
-    eventually(async || {
-        ensure!(databases.orders.number(mark).await? > 0, "no mark is stored");
-        Ok(())
-    })
-    .await?;
 
     // The decision of the mixed transaction is lost, and only one ledger has a side of it.
     databases.coordinator.kill()?;

@@ -1,4 +1,5 @@
-//! What the page shows of an XA resource. The Java library's tests run the command against real scans.
+//! What the page shows of an XA resource, and how long proofs wait for one.
+//! The Java library's tests run the command against real scans.
 
 use covenant_agent::BranchId;
 use covenant_agent::xa::{self, Tag, XaId};
@@ -6,14 +7,15 @@ use covenant_client::v1::resource_service_client::ResourceServiceClient;
 use covenant_client::v1::transaction_service_client::TransactionServiceClient;
 use covenant_client::v1::{self, ListedBranch, ResourceScan, ScanResourceRequest};
 use covenant_rules::TransactionId;
+use covenant_tests::databases::Databases;
 use covenant_tests::prelude::*;
 
-use super::{Visitor, crashing};
+use super::{LONG, Visitor, crashing, prepared};
 
 const ID: &str = "0123456789abcdef0123456789abcdef";
 
 #[tokio::test]
-async fn the_page_shows_a_resource_as_not_proven_and_its_texts_as_text() -> Result<()> {
+async fn a_resource_is_shown_as_not_proven_with_its_texts_as_text_and_proofs_wait_for_it() -> Result<()> {
     let databases = crashing(false).await?;
     let mut replica = ResourceServiceClient::connect(databases.coordinator.url()).await?;
     let scan = |branches| ScanResourceRequest {
@@ -70,5 +72,41 @@ async fn the_page_shows_a_resource_as_not_proven_and_its_texts_as_text() -> Resu
     replica.scan_resource(scan(vec![listed])).await?;
     shows("/participant?name=broker", "It is connected").await?;
     shows("/", "XA resource, not proven").await?;
-    shows("/in-doubt", "x-injected").await
+    shows("/in-doubt", "x-injected").await?;
+    keeps_proofs(&databases).await
+}
+
+/// A10, X9: the proofs stay until a later scan of the branch's own broker lacks it.
+async fn keeps_proofs(databases: &Databases) -> Result<()> {
+    let replica = ResourceServiceClient::connect(databases.coordinator.url()).await?;
+    let scan = async |address: &str| {
+        let mut request = tonic::Request::new(ScanResourceRequest {
+            resource: "queue".to_owned(),
+            scan: Some(ResourceScan::default()),
+        });
+        let header = format!("at={address} after={}", covenant_client::unix_now());
+        request.metadata_mut().insert("covenant-scan", header.parse()?);
+        anyhow::Ok(replica.clone().scan_resource(request).await?)
+    };
+    let mut half = prepared(databases, None, 1, LONG).await?;
+    let list =
+        xa::write_resource_list(std::slice::from_ref(&half.branches[0].1.branch)).context("no list")?;
+    half.operations.push(covenant_client::Branch::new("queue", list));
+    scan("own:1").await?;
+    half.execute().await?.is("COMMITTED")?;
+    let later = prepared(databases, None, 2, LONG).await?;
+    scan("other:1").await?;
+    later.execute().await?.is("COMMITTED")?;
+    let has_proofs = async |expected: &[&str]| {
+        let found = databases
+            .orders
+            .rows("SELECT left(xa_id, 32) FROM covenant_agent.proof")
+            .await?
+            .concat();
+        ensure!(found == expected, "the proofs are {found:?}");
+        Ok(())
+    };
+    eventually(async || has_proofs(&[&half.id]).await).await?;
+    scan("own:1").await?;
+    eventually(async || has_proofs(&[]).await).await
 }

@@ -56,16 +56,54 @@ struct Key {
     is_in_time: bool,
 }
 
-/// Runs each side for `--duration`, and checks the sums.
+/// Runs each side for `--duration` on the same rows, and checks the sums.
 pub async fn measure_deadlocks(options: &Options) -> Result<(Object, Table), Failure> {
     let callers = concurrency_at_most(options.load.concurrency.unwrap_or(DEFAULT_CONCURRENCY))?;
-    let (installed, mut sides) = (Installed::find()?, Vec::new());
-    for side in [
+    let (installed, directory) = (Installed::find()?, temp_dir::make_shared("covenant-bench-")?);
+    let room = room(callers);
+    let server = postgres::start(&installed, directory.path(), &[&room[0], &room[1]])?;
+    let databases = postgres::create(&server, ROWS).await.map_err(failed)?;
+    let (mut sides, mut committed) = (Vec::new(), 0);
+    for (name, flags) in [
         ("detection", &[][..]),
         ("lock-timeout", &["--no-deadlock-detection"]),
     ] {
-        sides.push(measure_side(&installed, options, callers, side).await?);
+        say(&format!("{callers} at a time, with {name}"));
+        let coordinator =
+            Servers::with_databases(DATABASES.map(|name| (name, server.url(name))), flags).await?;
+        let covenant = application(&server, &coordinator.all[0].url, callers).await?;
+        let until = Instant::now() + options.load.duration;
+        let caller = |at: u32| {
+            caller(
+                &covenant,
+                format!("{name}-{at}"),
+                options.load.seed + u64::from(at),
+                until,
+            )
+        };
+        let keys = Vec::from_iter(
+            try_join_all((0..callers).map(caller))
+                .await?
+                .into_iter()
+                .flatten(),
+        );
+        let count = |is: fn(&Key) -> bool| keys.iter().filter(|key| is(key)).count() as u64;
+        committed += count(|key| key.is_committed);
+        sides.push(Side {
+            side: name,
+            committed: count(|key| key.is_committed && key.is_in_time),
+            repeated_runs: keys.iter().map(|key| key.runs.saturating_sub(1)).sum(),
+            most_runs: keys.iter().map(|key| key.runs).max().unwrap_or(0),
+            slowest_ms: keys
+                .iter()
+                .map(|key| key.took.as_millis() as u64)
+                .max()
+                .unwrap_or(0),
+            given_up: count(|key| !key.is_committed),
+            ..Side::default()
+        });
     }
+    check(&databases, committed).await?;
     let base = sides[1].committed.max(1) as f64;
     for side in &mut sides {
         side.to_lock_timeout = (10.0 * side.committed as f64 / base).round() / 10.0;
@@ -75,39 +113,6 @@ pub async fn measure_deadlocks(options: &Options) -> Result<(Object, Table), Fai
         .with("postgres_version", installed.version);
     let report = report.with("concurrency", callers).with("sides", &sides);
     Ok((report, Table::of(COLUMNS, &sides, false)))
-}
-
-/// Each side has databases of its own. A coordinator with a new log would take the other side's log for a lost one, and
-/// might refuse every key (A23).
-async fn measure_side(
-    installed: &Installed,
-    options: &Options,
-    callers: u32,
-    (name, flags): (&'static str, &[&str]),
-) -> Result<Side, Failure> {
-    say(&format!("{callers} at a time, with {name}"));
-    let (directory, room) = (temp_dir::make_shared("covenant-bench-")?, room(callers));
-    let server = postgres::start(installed, directory.path(), &[&room[0], &room[1]])?;
-    let databases = postgres::create(&server, ROWS).await.map_err(failed)?;
-    let coordinator = Servers::with_databases(DATABASES.map(|name| (name, server.url(name))), flags).await?;
-    let covenant = application(&server, &coordinator.all[0].url, callers).await?;
-    let until = Instant::now() + options.load.duration;
-    let seed = |at| options.load.seed + u64::from(at);
-    let caller = |at: u32| caller(&covenant, format!("{name}-{at}"), seed(at), until);
-    let keys = try_join_all((0..callers).map(caller)).await?;
-    let keys = Vec::from_iter(keys.into_iter().flatten());
-    let count = |is: fn(&Key) -> bool| keys.iter().filter(|key| is(key)).count() as u64;
-    check(&databases, count(|key| key.is_committed)).await?;
-    let slowest = keys.iter().map(|key| key.took).max().unwrap_or_default();
-    Ok(Side {
-        side: name,
-        committed: count(|key| key.is_committed && key.is_in_time),
-        repeated_runs: keys.iter().map(|key| key.runs.saturating_sub(1)).sum(),
-        most_runs: keys.iter().map(|key| key.runs).max().unwrap_or(0),
-        slowest_ms: slowest.as_millis() as u64,
-        given_up: count(|key| !key.is_committed),
-        ..Side::default()
-    })
 }
 
 /// It has the library's default lock timeout of 5 s.

@@ -7,14 +7,15 @@ import java.util.stream.Collectors;
 /** Finds the servers in the URL of a resource manager, whose syntax is the driver's own. */
 final class Addresses {
   /** Properties may hold secrets. In a list of URLs, they end with their URL. */
-  private static final Pattern PROPERTIES = Pattern.compile("[?;].*?(?=,\\w+://|$)");
+  private static final Pattern PROPERTIES = Pattern.compile("[?;=].*?(?=,\\w+://|$)");
 
   private static final Pattern SERVER =
-      Pattern.compile("(?<=//|@|,)(?:[\\w.-]+|\\[[\\w:.]+])(?::\\d+)?(?!://)(?=$|[/,:)])");
+      Pattern.compile(
+          "(?<=//|@|,)(?:[\\w.-]+|\\[[\\w:.]+])(?::\\d+)?(?!://)(?:/[\\w.-]+)?(?=$|[/,:)])");
 
   private Addresses() {}
 
-  /** The hosts and ports, sorted and with commas between them. Empty if it finds none. */
+  /** Each host, port and database, sorted and with commas between them. Empty if it finds none. */
   static String of(String url) {
     // A password may have any character, so it must be clear where the login ends.
     int login = Math.max(url.lastIndexOf('@'), 0);

@@ -49,7 +49,8 @@ public final class Covenant implements AutoCloseable {
    * @param connections the data source from which the pool takes its connections
    */
   public CovenantDataSource dataSource(String name, DataSource pool, XaConnections connections) {
-    var resource = new CovenantResource(checkName(name), connections::url, connections::link, setup);
+    var resource =
+        new CovenantResource(checkName(name), connections::url, connections::link, setup);
     return addDatabase(name, pool, resource);
   }
 
@@ -87,7 +88,7 @@ public final class Covenant implements AutoCloseable {
    * As {@link #resource(String, CovenantResource.Connector)}. With the URL, the coordinator notices
    * if another resource manager has the same name, and only that one is still scanned.
    *
-   * @param url only its hosts and ports are sent
+   * @param url only its hosts, ports and database are sent
    */
   public synchronized CovenantResource resource(
       String name, String url, CovenantResource.Connector connector) {

@@ -147,7 +147,7 @@ final class Recovery {
   }
 
   void note(Xid xid, Exception error, boolean commits) {
-    boolean isDoubtful = commits && XaErrors.has(error, XAException.XAER_RMERR);
+    boolean isDoubtful = commits && XaErrors.mayBeRollback(error);
     if (XaErrors.heuristic(error) != null) {
       String what = "{0} has ended the branch {1} by a heuristic decision: {2}";
       Background.LOG.log(WARNING, what, name, XaId.textOf(xid), XaErrors.describe(error));
@@ -228,7 +228,13 @@ final class Recovery {
     try {
       var request = ScanResourceRequest.newBuilder().setResource(name);
       answered = millis(setup.client.scanResourceOnce(request.build(), STOP_TIMEOUT));
-      request.setScan(report(listWithNotes(connection.resource()).keySet()));
+      Set<String> left = listWithNotes(connection.resource()).keySet();
+      if (!left.isEmpty()) {
+        // Other replicas' branches end within moments, and nobody may scan this address again.
+        Thread.sleep(STOP_TIMEOUT.toMillis() / 2);
+        left.retainAll(listWithNotes(connection.resource()).keySet());
+      }
+      request.setScan(report(left));
       setup.client.scanResource(request.build(), description() + " last", STOP_TIMEOUT);
     } catch (Exception e) {
       Background.LOG.log(DEBUG, "the coordinator did not hear of the last scan", e);

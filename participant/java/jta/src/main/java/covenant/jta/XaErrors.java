@@ -1,6 +1,8 @@
 package covenant.jta;
 
 import covenant.v1.Types.Heuristic;
+import java.sql.SQLException;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Objects;
 import javax.transaction.xa.XAException;
@@ -26,6 +28,16 @@ final class XaErrors {
     return error instanceof XAException xa
         && xa.errorCode >= XAException.XA_RBBASE
         && xa.errorCode <= XAException.XA_RBEND;
+  }
+
+  /**
+   * Whether a commit that failed in this way may have rolled the branch back. pgjdbc also gives
+   * XAER_RMERR if another session has finished the branch (42704), or is finishing it (55000).
+   */
+  static boolean mayBeRollback(Throwable error) {
+    return has(error, XAException.XAER_RMERR)
+        && !(error.getCause() instanceof SQLException sql
+            && Arrays.asList("42704", "55000").contains(sql.getSQLState()));
   }
 
   /** What the resource has done with the branch by itself, or null if it does not say. */

@@ -25,6 +25,7 @@ import jakarta.transaction.RollbackException;
 import jakarta.transaction.Status;
 import jakarta.transaction.Synchronization;
 import jakarta.transaction.SystemException;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -196,6 +197,38 @@ class ResourcesTest extends WithItems {
     shop.jta.commit();
     assertTrue(queue.takeCalls().endsWith("commit forget commit"));
     assertFalse(outcomeOf(agreeing).isHeuristic());
+  }
+
+  @Test
+  void aCommitThatFailsWithRmerrIsAHazardOnlyIfItsBranchIsGone() throws Exception {
+    CovenantTransaction vanished = begin(queue.named());
+    shop.insert("orders", 1);
+    queue.instead.put(
+        "commit",
+        () -> {
+          queue.prepared.clear();
+          throw new XAException(XAException.XAER_RMERR);
+        });
+    shop.jta.commit();
+    CovenantTransaction overtaken = begin(queue.named());
+    shop.insert("orders", 3);
+    queue.instead.put(
+        "commit",
+        () -> {
+          queue.prepared.clear();
+          var cause = new SQLException("it does not exist", "42704");
+          throw (XAException) new XAException(XAException.XAER_RMERR).initCause(cause);
+        });
+    shop.jta.commit();
+    CovenantTransaction passing = begin(queue.named());
+    shop.insert("orders", 2);
+    queue.failOnce("commit", XAException.XAER_RMERR);
+    shop.jta.commit();
+    Servers.await("a scan has committed the second", queue.prepared::isEmpty);
+    Servers.await("the first is stored", () -> queue.calls().contains("forget"));
+    assertEquals(Heuristic.HEURISTIC_HAZARD, outcomeOf(vanished).view().getHeuristic());
+    assertFalse(outcomeOf(passing).isHeuristic());
+    assertFalse(outcomeOf(overtaken).isHeuristic());
   }
 
   @Test

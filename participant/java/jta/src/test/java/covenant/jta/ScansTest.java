@@ -8,11 +8,14 @@ import covenant.testing.Servers;
 import java.util.Set;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.stream.Stream;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.Xid;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 
 /** What the scans of an XA resource touch, and what operators see of them. */
 @Timeout(90)
@@ -58,6 +61,47 @@ class ScansTest {
             "branch", "resolve", beforeTheLog.toString(), "--commit", "--reason=a test", "--yes");
     assertEquals(Set.of(narayanas, ofOtherName), broker.prepared, resolved);
     assertEquals("commit", broker.takeCalls());
+  }
+
+  @Test
+  void aScanDoesNotEraseWhatAnotherBrokerOfItsNameHasListed() {
+    XaId left;
+    try (Covenant first = Covenant.builder(Shop.CLIENT).build()) {
+      Scripted other = new Scripted(covenant, "twice", "tcp://other:61616");
+      left = overdue("twice", 86_400_000);
+      new Scripted(first, "twice", "tcp://one:61616").prepared.add(left);
+      XaId own = overdue("twice", 86_400_000);
+      other.prepared.add(own);
+      Servers.await("both are shown", () -> isShown(left, own));
+    }
+    assertTrue(isShown(left));
+    Servers.command("participant", "retire", "twice", "--reason=a test", "--yes");
+    assertFalse(isShown(left));
+  }
+
+  private static boolean isShown(XaId... ids) {
+    String shown = Servers.command("branch", "list", "-o", "json");
+    return Stream.of(ids).allMatch(id -> shown.contains(id.toString()));
+  }
+
+  @ParameterizedTest
+  @CsvSource(
+      delimiter = ' ',
+      value = {
+        "tcp://Broker:61616?password=a,b:1 broker:61616",
+        "failover:(ssl://b:1?x=y,ssl://a:2)?randomize=false a:2,b:1",
+        "(tcp://[::1]:1,tcp://b:2) [::1]:1,b:2",
+        "amqp://user:12,pass/word@host host",
+        "amqp://user:12?word@host ''",
+        "jdbc:sqlserver://db:1433;password=x@secret ''",
+        "jdbc:oracle:thin:user/secret@db:1521:sid db:1521",
+        "jdbc:mysql://(host=h,password=p@secret)/db ''",
+        "jdbc:mysql://(host=h,password=p,secret)/db ''",
+        "jdbc:postgresql://h/a?user=u h/a",
+        "jdbc:h2:mem:test ''"
+      })
+  void onlyTheServersOfAUrlAreSent(String url, String address) {
+    assertEquals(address, Addresses.of(url));
   }
 
   @Test

@@ -32,7 +32,11 @@ final class Scripted {
   private final List<String> calls = new CopyOnWriteArrayList<>();
 
   Scripted(Covenant covenant, String name) {
-    resource = covenant.resource(name, () -> new CovenantResource.Link(connect(), () -> {}));
+    this(covenant, name, "");
+  }
+
+  Scripted(Covenant covenant, String name, String url) {
+    resource = covenant.resource(name, url, () -> new CovenantResource.Link(connect(), () -> {}));
   }
 
   /** The XAResource of a new connection. */
