@@ -132,7 +132,7 @@ type ReportOtherLogsRequest struct {
 	Database string `protobuf:"bytes,1,opt,name=database,proto3" json:"database,omitempty"`
 	// At most 16, the most recent first.
 	Logs []*OtherLog `protobuf:"bytes,2,rep,name=logs,proto3" json:"logs,omitempty"`
-	// Whether it has stored no position of the coordinator's own log yet.
+	// Whether it has no marks of the coordinator's own log yet.
 	First         bool `protobuf:"varint,3,opt,name=first,proto3" json:"first,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -144,7 +144,8 @@ impl Joining {
         if last.is_none() && !log.former.is_empty() {
             (found, proven) = self.compare(log, identity, marks.low_water, steps).await?;
         }
-        let reported_to = steps.report_other_logs(position == 0).await?;
+        let is_first = position == 0 && marks.low_water == Floor::default();
+        let reported_to = steps.report_other_logs(is_first).await?;
         self.connections += 1;
         let seen = Seen {
             lineage: log.lineage,

@@ -186,7 +186,7 @@ fn withdrawn(record: &LossRecord) -> LossRecord {
 
 impl OtherLogs {
     /// Takes the report of one database. It forgets the logs that the report leaves out.
-    /// `is_first` says that the database has stored no position of the coordinator's own log yet.
+    /// `is_first` says that the database has no marks of the coordinator's own log yet.
     pub fn note(&mut self, database: &Name, reported: Vec<(Lineage, Remains)>, is_first: bool) {
         if self.reporters.len() >= MAX_DATABASES && !self.reporters.contains(database) {
             return;

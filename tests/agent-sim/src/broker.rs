@@ -125,7 +125,7 @@ impl World {
             after: Some(self.broker.replicas[at].listed_at.0),
             ..Scan::default()
         };
-        for (id, _) in listed.iter().filter(|_| !self.has(Plant::IgnoreScans)) {
+        for (id, _) in &listed {
             let shown = scan.branches.push_mut(Default::default());
             (shown.xa_id, shown.transaction_id) = (id.number.to_string(), id.transaction_id.to_string());
         }

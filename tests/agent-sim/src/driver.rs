@@ -115,6 +115,7 @@ impl World {
                     if let Some(agent) = self.agent_of(session) {
                         let event = self.translate(agent, message);
                         self.agents[agent].inbox.extend(event);
+                        self.agents[agent].position.0 = self.servers[server].machine.position();
                     }
                 }
                 coordinator::Effect::Welcome(session) => {

@@ -2,8 +2,10 @@
 
 use covenant_agent::progress::{Partners, Progress, Reading, Release, Stop};
 use covenant_agent::{Answer, BranchId, Event, Marks, Request, Task};
+use covenant_losses::Scan;
 use covenant_rules::{Floor, Lineage, Lsn, UnixMillis};
 
+use crate::broker;
 use crate::database::State;
 use crate::excuses::Excuse;
 use crate::world::{Checked, Plant, World, identity, name};
@@ -44,7 +46,7 @@ impl World {
             if !process.is_connected {
                 return Ok(());
             }
-            let position = self.servers[process.server].machine.position();
+            let position = process.position.0;
             session.heard = (self.now, position, process.low_water);
             process.memory.0.note_position(session.log, position);
         }
@@ -156,6 +158,18 @@ impl World {
         let (at, name) = (self.agents[agent].server, name(self.agents[agent].database));
         let Session { log, progress, .. } = self.own_session(agent);
         let (log, stored, has_partners) = (*log, progress.stored(), progress.has_partners());
+        if self.has(Plant::IgnoreScans) {
+            let empty = Scan {
+                after: Some(self.now),
+                ..Scan::default()
+            };
+            self.servers[at]
+                .beside
+                .0
+                .rules
+                .scans
+                .note(&broker::name(), empty, (self.now, 0));
+        }
         let (server, mut closed) = (&mut self.servers[at], Vec::new());
         let proofs = Vec::from_iter(
             asked

@@ -7,7 +7,7 @@ use covenant_agent::joining::Joining;
 use covenant_agent::scan::Listed;
 use covenant_agent::{Agent, BranchId, Event, Overdue, Request, Task};
 use covenant_rules::coordinator::RequestId;
-use covenant_rules::{Decision, Floor, Lineage, Name, Noted, ToCoordinator, TransactionId, UnixMillis};
+use covenant_rules::{Decision, Floor, Lineage, Lsn, Name, Noted, ToCoordinator, TransactionId, UnixMillis};
 
 use crate::accidents::Accidents;
 use crate::broker::Broker;
@@ -159,6 +159,8 @@ pub(crate) struct Process {
     pub(crate) overdue: Noted<Overdue>,
     /// The last low-water mark that the session carried.
     pub(crate) low_water: Floor,
+    /// The position in the last frame. An idle agent gets none.
+    pub(crate) position: Noted<Lsn>,
     pub(crate) inbox: VecDeque<Event>,
     pub(crate) outbox: VecDeque<ToCoordinator>,
     /// Requests that have not reached the database or the coordinator yet.

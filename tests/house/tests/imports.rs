@@ -42,7 +42,7 @@ const CRATES: &str = "
     ledger: codec fault journal participant proto rules
     postgres: net codec fault participant rules
     postgres-ledger: ledger participant postgres rules
-    database: agent client codec net participant postgres proto rules
+    database: agent client codec losses net participant postgres proto rules
     postgres-server:
     mysql-server:
     sim: codec fault ledger rules
