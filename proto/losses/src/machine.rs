@@ -113,7 +113,7 @@ pub enum KeyRefusal {
     Lost,
     /// It may have lost transactions whose keys are not known.
     Doubted,
-    /// It has voted for that transaction, and has neither acknowledged it nor reported it as lost.
+    /// It has voted for that transaction, and has not acknowledged it. Even a hazard may only come from a retirement.
     Unacknowledged,
     /// Its agent is about to say which of the two it is (A24).
     Unconfirmed,
@@ -335,7 +335,7 @@ impl LossMachine {
             // After an early answer the application may have deleted the key. Only the proof tells that from a loss.
             (_, Some((BranchState::Committing, true))) => KeyRefusal::Unconfirmed,
             (Some(Some(_)), _) => KeyRefusal::Doubted,
-            (Some(None), _) | (_, Some((BranchState::Unknown, _))) => KeyRefusal::Lost,
+            (Some(None), _) => KeyRefusal::Lost,
             (None, _) => KeyRefusal::Unacknowledged,
         };
         Err((refusal, key))

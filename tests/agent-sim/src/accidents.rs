@@ -95,6 +95,12 @@ impl World {
         {
             self.note(Excuse::SecondAccident);
         }
+        if !self.databases[at]
+            .those(|one| one.state == State::Prepared && one.was_settled)
+            .is_empty()
+        {
+            self.note(Excuse::LostCorrection);
+        }
         let accidents = &mut self.accidents.0;
         self.databases[at].go_back_to(&accidents.copies[at][copy], keeps_prepared);
         accidents.copies[at].truncate(copy);
@@ -205,9 +211,8 @@ impl World {
                 .then_some(Excuse::LostCorrection),
         );
         // Neither of these leads to the check of A12.
-        let is_unchecked = !is_retained
-            && (self.databases[at].branches[id].was_settled
-                || self.accidents.0.excuses.contains(&Excuse::QuietDump));
+        let is_unchecked = self.databases[at].branches[id].was_settled
+            || !is_retained && self.accidents.0.excuses.contains(&Excuse::QuietDump);
         excuses.extend(
             (is_unchecked || self.accidents.0.excused.get(id) == Some(&true)).then_some(Excuse::Expired),
         );

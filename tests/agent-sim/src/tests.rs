@@ -3,6 +3,7 @@
 use clap::{Parser, ValueEnum};
 
 use crate::Args;
+use crate::excuses::Excuse;
 use crate::world::Plant;
 
 fn run(flags: &str) -> Result<usize, String> {
@@ -15,6 +16,26 @@ fn random_runs_keep_every_promise_and_meet_every_situation() {
     assert_eq!(run("--seeds 5000"), Ok(5_000));
 }
 
+/// A seed's history changes with the simulation. The fault of the first two is planted as `EndAtAcknowledged`.
+#[test]
+fn the_seeds_that_have_failed_pass() {
+    for seed in [
+        110_121, 279_707, 1_103, 3_245, 10_763, 12_801, 53_809, 70_453, 100_855, 105_101, 132_573, 163_909,
+        595_827, 741_969,
+    ] {
+        assert_eq!(run(&format!("--from {seed} --seeds 1")), Ok(1));
+    }
+}
+
+#[test]
+fn the_manual_lists_every_case_that_is_excused() {
+    let guide = include_str!("../../../docs/guides/databases.md");
+    let (_, list) = guide.split_once("## What is not promised").unwrap();
+    for excuse in Excuse::value_variants() {
+        assert!(list.contains(&format!("* **{}", excuse.words())), "{excuse:?}");
+    }
+}
+
 /// If the count changes, find out why before you change it here.
 #[test]
 fn every_interleaving_with_one_fault_keeps_every_promise() {
@@ -25,11 +46,19 @@ fn every_interleaving_with_one_fault_keeps_every_promise() {
 fn every_planted_bug_is_found() {
     for plant in Plant::value_variants() {
         let name = plant.to_possible_value().unwrap();
-        // This one needs a restart at one exact moment, which few seeds hit.
-        let search = if *plant == Plant::TrustAbort {
-            "--model"
-        } else {
-            "--seeds 20000"
+        // Beginning near a seed that finds a rare bug only saves time.
+        let from = match plant {
+            Plant::SettleAfterHello | Plant::SettleAfterTakeover => 5_600,
+            Plant::TrustAbandon | Plant::NoFence => 6_300,
+            Plant::PassLosses | Plant::ScanGuesses => 10_600,
+            Plant::FenceAtOnce | Plant::ScanWithoutFence => 13_100,
+            Plant::EndAtAcknowledged => 60_500,
+            _ => 0,
+        };
+        let search = match plant {
+            // This one needs a restart at one exact moment, which few seeds hit.
+            Plant::TrustAbort => "--model".to_owned(),
+            _ => format!("--from {from} --seeds 200000"),
         };
         let found = run(&format!("{search} --plant {}", name.get_name()));
         assert!(
