@@ -110,14 +110,7 @@ impl Joining {
         let is_new = log.acknowledged.is_none() && !holder.exists;
         let identity = steps.open(is_new).await?.ok_or(Stop::TablesMissing)?;
         let last = steps.row().await?;
-        // A dump has the incarnation of its time, and the coordinator would take that for a second copy of the database.
-        // After a dump, another agent may also have joined with this one's counter.
-        let lowest = holder.incarnation + u64::from(self.was_turned_away && !log.is_joined);
-        let own = last.filter(|row| Some(row.incarnation) == self.own && row.incarnation.counter >= lowest);
-        if own.is_none() && log.is_joined {
-            self.own = None;
-            return Err(Stop::Replaced.into());
-        }
+        let own = self.own_row(log, holder, last)?;
         let (position, marks) = last.map(|row| (row.position, row.marks)).unwrap_or_default();
         let (mut found, mut proven) = self.compare(log, identity, marks.low_water, steps).await?;
         // A dump may be loading, and would fail on a row of the agent's.
@@ -180,6 +173,19 @@ impl Joining {
         let mut progress = Progress::new(log.lineage, stored, reported_to.map(|_| (coverage, leftovers)));
         progress.note_proven(proven);
         Ok(progress)
+    }
+
+    /// The row, if this process may go on with its incarnation.
+    fn own_row(&mut self, log: &Log, holder: Holder, last: Option<Row>) -> Result<Option<Row>, Stop> {
+        // A dump has the incarnation of its time, and the coordinator would take that for a second copy of the database.
+        // After a dump, another agent may also have joined with this one's counter.
+        let lowest = holder.incarnation + u64::from(self.was_turned_away && !log.is_joined);
+        let own = last.filter(|row| Some(row.incarnation) == self.own && row.incarnation.counter >= lowest);
+        if own.is_none() && log.is_joined {
+            self.own = None;
+            return Err(Stop::Replaced);
+        }
+        Ok(own)
     }
 
     /// Fails while another agent has the name. Two agents would otherwise replace each other for ever.

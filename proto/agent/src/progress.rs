@@ -218,6 +218,8 @@ pub struct Progress {
     unchecked: BTreeMap<BranchId, Xid>,
     /// The proofs of earlier sessions, until a sweep would find them.
     leftovers: Vec<BranchId>,
+    /// What the session has stored last.
+    partners: Partners,
 }
 
 impl Progress {
@@ -228,6 +230,7 @@ impl Progress {
             stored,
             covered_from: coverage.map(|one| one.since(stored.low_water).unwrap_or(stored.low_water)),
             unchecked: BTreeMap::new(),
+            partners: Partners::new(),
             leftovers: leftovers.unwrap_or_default(),
         }
     }
@@ -279,6 +282,17 @@ impl Progress {
         self.leftovers.retain(|one| one.deadline >= now);
         self.leftovers.sort_by_key(|one| one.created);
         self.leftovers.clone()
+    }
+
+    /// Whether these partners must be stored even if no proof is deleted.
+    #[must_use]
+    pub fn is_news(&self, partners: &Partners) -> bool {
+        !partners.is_empty() && *partners != self.partners
+    }
+
+    /// Notes that they are stored.
+    pub fn note_partners(&mut self, partners: Partners) {
+        self.partners = partners;
     }
 
     /// Notes the leftovers that are still evidence.

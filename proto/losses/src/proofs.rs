@@ -14,6 +14,9 @@ use crate::machine::{Facts, LossMachine};
 /// doubt on whichever database had swept a moment later. Its end loses no evidence.
 const PARTNER_WAIT_MS: UnixMillis = 10_000;
 
+/// A proof that is still kept this long after the decision waits for a replica that has stopped.
+const STRANDED_MS: UnixMillis = 5_000;
+
 impl LossMachine {
     /// Judges proofs of a database that has stored the mark `low_water`. Each comes with its transaction, if the log has it.
     pub fn release(
@@ -56,17 +59,23 @@ impl LossMachine {
                     && awaited.is_some_and(|mark| !xid.is_below(mark))
             });
             let is_passed = xid.lineage == facts.machine.lineage() && xid.is_below(low_water);
-            if is_needed || is_listed || !is_passed || view.state != Some(State::Committed) {
+            let is_finished = is_passed && view.state == Some(State::Committed);
+            let commit = Partner {
+                mark: Floor::above(xid),
+                created: branch.created,
+                decided: (decided, xid.seq),
+            };
+            if is_needed || is_listed || !is_finished {
+                // The database notes it under its own name, so that it casts no doubt on those whose marks pass it.
+                if is_finished && others().any(is_resource) && decided + STRANDED_MS < facts.now {
+                    partners.entry(name).or_default().add(commit);
+                }
                 fates.push(Fate::Keep);
                 continue;
             }
             fates.push(Fate::Delete);
             for one in others().filter(|one| is_database(one)) {
-                partners.entry(&one.participant).or_default().add(Partner {
-                    mark: Floor::above(xid),
-                    created: branch.created,
-                    decided: (decided, xid.seq),
-                });
+                partners.entry(&one.participant).or_default().add(commit);
             }
         }
         let pair = |(other, partner): (&Name, _)| (Tag::of_pair(name.as_str(), other.as_str()), partner);

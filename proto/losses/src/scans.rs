@@ -60,11 +60,11 @@ impl Scans {
         let own = scan.branches.iter().filter(|one| !one.transaction_id.is_empty());
         let own = BTreeSet::from_iter(own.map(|one| &one.xa_id));
         let is_replaced = |old: &Kept| {
-            // A branch is in only one resource manager, and a scan without an address may have been of any.
+            // A branch is in only one resource manager, and an older library's scan may have been of any.
             old.scan.address == scan.address
                 || old.scan.branches.iter().any(|one| own.contains(&one.xa_id))
                 || old.has_left()
-                || old.scan.address.is_empty() && old.at.1 + SILENCE_MS < uptime
+                || old.scan.address.is_empty() && old.scan.after.is_none() && old.at.1 + SILENCE_MS < uptime
         };
         let all = self.0.entry(name.clone()).or_default();
         all.retain(|old| !is_replaced(old));
@@ -143,6 +143,15 @@ mod tests {
             (scan("a", ""), scan("b", ""), "", Some(("a", 70_000))),
             (scan("a", "t1 t2"), scan("alias", "t2"), "t2", None),
             (scan("", "t1"), scan("b", ""), "", None),
+            (
+                Scan {
+                    after: Some(0),
+                    ..scan("", "")
+                },
+                scan("b", ""),
+                "",
+                Some(("", 70_000)),
+            ),
             (last(scan("a", "")), scan("b", ""), "", None),
             (last(scan("a", "t1")), scan("b", ""), "t1", Some(("a", 70_000))),
         ] {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use covenant_agent::BranchId;
+use covenant_agent::xa::Tag;
 use covenant_losses::LossRecord;
 use covenant_rules::{Lineage, Xid};
 
@@ -225,12 +226,11 @@ impl World {
             Excuse::SecondAccident,
             Excuse::Expired,
         ]);
-        let mut partners = self.databases[at]
-            .rows
-            .0
-            .get(&id.log)
-            .into_iter()
-            .flat_map(|rows| rows.partners.values());
+        let rows = self.databases.iter().filter_map(|one| one.rows.0.get(&id.log));
+        let mark = self.databases[at].marks_of(id.log).low_water;
+        let mut partners = rows
+            .flat_map(|rows| rows.partners.values())
+            .filter(|one| one.mark <= mark);
         let own = if !self
             .accidents
             .0
@@ -258,11 +258,10 @@ impl World {
     }
 
     fn has_partners(&self, at: usize, log: Lineage) -> bool {
-        self.databases[at]
-            .rows
-            .0
-            .get(&log)
-            .is_some_and(|rows| !rows.partners.is_empty())
+        self.databases[at].rows.0.get(&log).is_some_and(|rows| {
+            rows.partners
+                .contains_key(&Tag::of_pair(name(at).as_str(), name(1 - at).as_str()))
+        })
     }
 
     /// A real library prepares nothing before the agent has joined, so a branch without its row is left out.

@@ -51,18 +51,7 @@ pub(crate) fn simulate(
             world.moves()
         };
         if random.usize(..if made < healthy_moves { 3 } else { calm }) != 0 {
-            let is_rare = |one: &Move| {
-                matches!(
-                    one,
-                    Move::Wait
-                        | Move::Early(_)
-                        | Move::Sweep(_)
-                        | Move::Report(_)
-                        | Move::Broker(Step::List(_))
-                ) || matches!(one, Move::Perform(at, _) if *at == slow)
-                    || matches!(one, Move::Connect(at) if *at == slow && world.agents[*at].is_connected)
-            };
-            moves.retain(|one| !is_rare(one));
+            moves.retain(|one| !is_rare(&world, one, slow));
         }
         if setup.has_accidents && made >= healthy_moves && random.usize(..8) != 0 {
             moves.retain(|one| !spoils_accidents(&world, one));
@@ -88,6 +77,14 @@ pub(crate) fn simulate(
         }
     }
     Ok(world.end()?.seen.0)
+}
+
+fn is_rare(world: &World, one: &Move, slow: usize) -> bool {
+    matches!(
+        one,
+        Move::Wait | Move::Early(_) | Move::Sweep(_) | Move::Report(_) | Move::Broker(Step::List(_))
+    ) || matches!(one, Move::Perform(at, _) if *at == slow)
+        || matches!(one, Move::Connect(at) if *at == slow && world.agents[*at].is_connected)
 }
 
 /// Whether this move makes it unlikely that an accident does harm. One needs a commit before it and a transaction after it,

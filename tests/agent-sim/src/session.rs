@@ -235,7 +235,12 @@ impl World {
         }
         for (pair, partner) in partners {
             let has_waited = self.now >= partner.decided.0 + 10_000;
-            if has_waited && self.databases[1 - at].marks_of(log).low_water < partner.mark {
+            if has_waited
+                && self
+                    .databases
+                    .iter()
+                    .any(|one| one.marks_of(log).low_water < partner.mark)
+            {
                 self.note(Excuse::SlowAgent);
             }
             let rows = self.databases[at].rows.0.entry(log).or_default();

@@ -358,7 +358,7 @@ async fn a23_the_log_of_a_coordinator_that_shares_the_databases_is_listed_only_u
         ("b", lineage, 0, "needs=[]"),
     ] {
         let team =
-            Launch::coordinator(&directory.path().join(dir))?.argument(&format!("--shared-with={named}"));
+            Launch::coordinator(&directory.path().join(dir))?.argument(format!("--shared-with={named}"));
         let team = team
             .with_database(&billing)
             .with_database(&first.stock)

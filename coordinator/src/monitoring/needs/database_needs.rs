@@ -24,8 +24,13 @@ impl Needs {
             {
                 let detail = || match address.filter(|_| is_connected) {
                     Some(address) => format!(
-                        "no replica has scanned the resource manager at {address} for {} s, and the scans under this name \
+                        "no replica has scanned the resource manager at {} for {} s, and the scans under this name \
                          reach another address. Start its application, and give each resource manager its own name",
+                        if address.is_empty() {
+                            "an unknown address"
+                        } else {
+                            address
+                        },
                         age.as_secs()
                     ),
                     None => format!(

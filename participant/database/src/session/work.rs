@@ -239,13 +239,16 @@ impl<'a> Work<'a> {
                 kept.extend(chunks.by_ref().flatten().cloned());
             }
             kept.extend(rest);
-            if !deleted.is_empty() {
+            if !deleted.is_empty() || self.progress.rules().is_news(&release.partners) {
                 let delete = async |connection: &mut Connection| {
-                    connection.delete_proofs(&self.tables.ids(&deleted)).await?;
+                    if !deleted.is_empty() {
+                        connection.delete_proofs(&self.tables.ids(&deleted)).await?;
+                    }
                     self.tables.add_partners(connection, &release.partners).await
                 };
                 self.write(async |connection| self.progress.guarded(connection, delete).await)
                     .await?;
+                self.progress.rules().note_partners(release.partners);
             }
         }
         Ok(kept)

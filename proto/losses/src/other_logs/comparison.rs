@@ -51,6 +51,8 @@ struct Side<'a> {
     remains: &'a Remains,
     /// What it has stored about the other.
     partner: Partner,
+    /// The commits whose proofs it has kept for an XA resource.
+    stranded: Partner,
     /// Below this mark it has deleted proofs without storing that, so only marks and times can be compared.
     unnamed: Floor,
 }
@@ -86,6 +88,7 @@ impl Comparison<'_> {
             Side {
                 remains,
                 partner: since.and(self.partner(name, pair[1 - at].0)).unwrap_or_default(),
+                stranded: self.partner(name, name).unwrap_or_default(),
                 unnamed: since.unwrap_or(remains.low_water),
             }
         })
@@ -205,9 +208,13 @@ impl Comparison<'_> {
             this.partner.mark > other.partner.mark && one.created <= this.partner.created
                 || this.unnamed > other.remains.low_water && Some(one.created) < this.remains.stored
         };
+        let is_passed = |one: &BranchId| {
+            one.created <= other.stranded.created && other.stranded.mark <= this.remains.low_water
+        };
         let is_lacking = |one: &&BranchId| {
             !known.contains(&one.transaction_id)
                 && !may_be_deleted(one)
+                && !is_passed(one)
                 && !(self.own.has_transaction)(&one.transaction_id)
         };
         other.remains.proven.iter().filter(is_lacking).collect()

@@ -360,3 +360,25 @@ fn a23_a_partner_that_comes_after_the_recovery_is_compared_also_beside_a_neighbo
     desk.plan();
     assert_eq!(desk.listed(), "orders:older");
 }
+
+#[test]
+fn a23_a_proof_that_waits_for_a_broker_casts_no_doubt_on_a_database_whose_mark_has_passed_it() {
+    for (steps, expected) in [(6, ""), (3, "orders:00000 orders:older")] {
+        let (mut desk, mut stock, mut more) = (
+            Desk::restored(),
+            remains(1, &SWEPT),
+            evidence(Some(Floor::default())),
+        );
+        let (_, stranded) = more.partners.pop_first().unwrap();
+        desk.logs.note_evidence(
+            &name(0),
+            vec![(LOG, remains(0, &SWEPT[..steps]), more.clone())],
+            true,
+        );
+        stock.proven.insert(branch(stranded.created));
+        more.partners.insert(Tag::of_pair("stock", "stock"), stranded);
+        desk.logs.note_evidence(&name(1), vec![(LOG, stock, more)], true);
+        desk.plan();
+        assert_eq!(desk.listed(), expected);
+    }
+}

@@ -110,11 +110,16 @@ public final class Brokers
 
   private CovenantResource register(String name, XAConnectionFactory xa) {
     var own = (XAConnectionFactory) unguarded(xa);
-    return covenant.resource(name, urlOf(own), () -> link(own.createXAConnection()));
+    String url = urlOf(own);
+    if (url.isEmpty()) {
+      // The replicas of one application most likely use one broker.
+      url = "//broker-of/" + context.getEnvironment().getProperty("spring.application.name", "app");
+    }
+    return covenant.resource(name, url, () -> link(own.createXAConnection()));
   }
 
   /** JMS has no way to ask. These are the public getters of ActiveMQ Classic and of Artemis. */
-  static String urlOf(Object factory) {
+  private static String urlOf(Object factory) {
     for (String name : List.of("getBrokerURL", "toURI")) {
       Method getter = ClassUtils.getMethodIfAvailable(factory.getClass(), name, new Class<?>[0]);
       try {
