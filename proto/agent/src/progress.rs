@@ -284,6 +284,12 @@ impl Progress {
         self.leftovers.clone()
     }
 
+    /// Whether proofs of earlier sessions are left. They go only when the stored mark has passed them.
+    #[must_use]
+    pub fn has_leftovers(&self) -> bool {
+        !self.leftovers.is_empty()
+    }
+
     /// Whether these partners must be stored even if no proof is deleted.
     #[must_use]
     pub fn is_news(&self, partners: &Partners) -> bool {

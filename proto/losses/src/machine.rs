@@ -146,6 +146,8 @@ pub struct LossMachine {
     claims: Claims,
     other_logs: OtherLogs,
     pub(crate) databases: BTreeMap<Name, Database>,
+    /// By this time, the participants that run have joined this start.
+    pub(crate) rejoined_by: Millis,
 }
 
 impl LossMachine {
@@ -153,13 +155,14 @@ impl LossMachine {
     /// every database with a loss.
     pub fn start(&mut self, facts: Facts<'_>) {
         self.claims = Claims::recover(facts.machine);
+        self.rejoined_by = facts.uptime + REJOIN_MS;
         let listed = facts
             .losses
             .open_from(Bound::Unbounded)
             .map(|loss| Name::new(&loss.database));
         let hazards = hazards(facts.machine).map(|(_, loss)| Name::new(&loss.database));
         for name in listed.chain(hazards).flatten() {
-            self.databases.entry(name).or_default().expected_until = facts.uptime + REJOIN_MS;
+            self.databases.entry(name).or_default().expected_until = self.rejoined_by;
         }
     }
 

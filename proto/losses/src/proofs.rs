@@ -57,6 +57,8 @@ impl LossMachine {
                 is_database(one)
                     && facts.now.abs_diff(decided) < PARTNER_WAIT_MS
                     && awaited.is_some_and(|mark| !xid.is_below(mark))
+                    // A database that has lost the commit has no proof to ask about, and so never tells its mark.
+                    && !facts.losses.is_settled(branch.transaction_id.as_str(), other)
             });
             let is_passed = xid.lineage == facts.machine.lineage() && xid.is_below(low_water);
             let is_finished = is_passed && view.state == Some(State::Committed);

@@ -2,7 +2,9 @@
 //! and the agents store their marks (A15).
 //!
 //! An inventory lists a settled loss again unless the database has stored a position since. So a settlement waits for
-//! the inventory that follows a retirement, and then for that position. Each state can be repeated after a takeover.
+//! the inventory that follows a retirement, and then for that position. It also waits for the other databases to delete
+//! their proofs, which would bring the loss back as a doubt if the log were lost (A23). Each state can be repeated after
+//! a takeover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -115,8 +117,15 @@ impl LossMachine {
                 facts.holder(name).is_none() && !has_agent(name)
             });
         };
-        let is_storing = |(name, due): &(Name, u64)| {
-            sweeps(name) < *due && facts.is_connected(name) && !facts.losses.has_open(name)
+        let is_storing = |(name, due): &(Name, u64)| match facts.is_connected(name) {
+            true => {
+                self.databases.get(name).is_some_and(|one| one.sweeps < *due) && !facts.losses.has_open(name)
+            }
+            false => {
+                facts.uptime < self.rejoined_by
+                    && facts.holder(name).is_some()
+                    && !facts.machine.is_resource(name)
+            }
         };
         Ok(match facts.uptime < *until && due.iter().any(is_storing) {
             true => Step::Wait,
@@ -163,7 +172,9 @@ impl LossMachine {
                 _ => {}
             }
         }
-        command.state = State::Written(names);
+        let partners = found.iter().flat_map(|(_, one)| &one.participants);
+        let partners = partners.filter_map(|name| Name::new(name).ok());
+        command.state = State::Written(partners.chain(names).collect());
         let record = |(xid, loss)| (xid, command.record(loss));
         Ok(Step::Write(found.into_iter().map(record).collect()))
     }

@@ -80,8 +80,8 @@ impl Session<'_> {
         let stored = self.work.progress.stored();
         let (position, mark) = (stored.position, stored.low_water);
         // The mark of an idle database is stored too, because the next inventory reads all commits above it.
-        let has_advanced =
-            position < self.position || (mark < sweeps.low_water && (is_thorough || sweeps.count == 1));
+        let is_due = is_thorough || sweeps.count == 1 || self.work.progress.rules().has_leftovers();
+        let has_advanced = position < self.position || (mark < sweeps.low_water && is_due);
         let sweeps = &self.sweeps;
         let is_brief = !is_thorough && !has_advanced && self.activity.is_idle();
         Sweep {

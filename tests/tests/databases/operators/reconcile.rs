@@ -68,6 +68,8 @@ async fn sql_is_no_difference_but_a_database_that_cannot_be_checked_is() -> Resu
     let settle = "reconcile settle --all --completed --reason corrected --yes";
     // The agent has not joined yet, and its inventory must not undo the settlement.
     databases.exits(0, settle).await?.prints(&[&mixed.id])?;
+    // A proof that outlasted the settlement would bring the loss back as a doubt after the restore below.
+    crate::agent::has_no_proofs(&databases.stock).await?;
     databases.wait_joined().await?;
     databases.shows(0, "reconcile", well).await?;
 
