@@ -118,6 +118,8 @@ async fn a22_a_whole_dump_keeps_its_proofs_although_the_agent_was_about_to_delet
             "information_schema.processlist WHERE info",
         ),
     ] {
+        // The deletion that is held up below must be that of the new proof.
+        are_swept(&databases).await?;
         let (mut delay, mut restore) = (database.admin_session().await?, database.admin_session().await?);
         let read = format!("BEGIN; SELECT low_seq FROM {prefix}mark WHERE incarnation > 0 FOR UPDATE");
         let (mark, before): (u64, _) = (delay.value(&read).await?, joins());
