@@ -38,6 +38,12 @@ impl LostTail {
         self.appended.get_or_insert((lsn - 1, lsn)).1 = lsn;
     }
 
+    /// Whether an agent can have seen this position only in a part of the log that is lost.
+    #[must_use]
+    pub fn contains(&self, name: &Name, position: Lsn) -> bool {
+        self.welcomed.get(name) == Some(&false) && self.appended.is_some_and(|(start, _)| position > start)
+    }
+
     /// Corrects a Hello before the machine gets it. The machine compares positions with the log's present end, so what
     /// this start has appended is added to the position of an agent that cannot have seen it.
     pub fn expose(&self, machine: &Coordinator, hello: &mut Hello) {

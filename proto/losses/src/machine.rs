@@ -215,10 +215,12 @@ impl LossMachine {
         }
         let oldest = facts.archive.first_attempt(machine.lineage(), Floor::default());
         let since = known_since(machine, *low_water, oldest, facts.archive.has_dropped());
+        // A lost tail may have listed a settled loss again, so a position in it is no evidence of a correction.
+        let position = Some(report.position).filter(|at| !self.lost_tail.contains(name, *at));
         let inventory = Inventory::new(
             machine,
             (name.clone(), *identity),
-            (*low_water, report.position, since),
+            (*low_water, position.unwrap_or(0), since),
             (report.missing.clone(), report.first_omitted.as_ref()),
             report.lacks_newest,
         );
