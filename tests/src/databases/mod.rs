@@ -159,8 +159,12 @@ impl Databases {
     }
 
     /// `covenant database run` for these databases and this coordinator.
+    /// `OLD_COVENANT` names the command of an older release to use for it.
     pub fn agent_command(&self, databases: &[&Database]) -> Cmd {
-        let command = covenant("database run --coordinator").arg(self.coordinator.url());
+        let command = std::env::var_os("OLD_COVENANT").map_or_else(|| covenant(""), Cmd::new);
+        let command = command
+            .words("database run --coordinator")
+            .arg(self.coordinator.url());
         command.args(databases.iter().map(|database| database.named_url()))
     }
 
