@@ -119,7 +119,7 @@ async fn a22_a_whole_dump_keeps_its_proofs_although_the_agent_was_about_to_delet
         ),
     ] {
         // The deletion that is held up below must be that of the new proof.
-        are_swept(&databases).await?;
+        eventually(async || has_no_proofs(database).await).await?;
         let (mut delay, mut restore) = (database.admin_session().await?, database.admin_session().await?);
         let read = format!("BEGIN; SELECT low_seq FROM {prefix}mark WHERE incarnation > 0 FOR UPDATE");
         let (mark, before): (u64, _) = (delay.value(&read).await?, joins());
