@@ -65,7 +65,7 @@ class LostAnswersTest extends WithItems {
           id, assertThrows(UnknownOutcomeException.class, shop.jta::commit).transactionId());
       assertEquals(List.of("", "" + Status.STATUS_UNKNOWN), notes);
       assertEquals(List.of(1, 1), Servers.prepared());
-      tap.release();
+      tap.releaseWithoutCancellations();
       Servers.awaitNothingPrepared();
       assertItems(1);
     }

@@ -3,6 +3,7 @@ package covenant.testing;
 import static java.nio.charset.StandardCharsets.ISO_8859_1;
 
 import java.io.IOException;
+import java.io.OutputStream;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
@@ -29,6 +30,7 @@ public final class Tap implements AutoCloseable {
   private volatile String wanted;
   private volatile boolean holds;
   private volatile boolean refuses;
+  private volatile boolean losesWhatFollows;
 
   public Tap(String url) throws IOException {
     server = URI.create(url);
@@ -73,6 +75,15 @@ public final class Tap implements AutoCloseable {
     wanted = null;
     refuses = false;
     released.countDown();
+  }
+
+  /**
+   * Lets the held requests pass, and loses what follows them on their connections. A client that
+   * has given up has sent a cancellation, with which the server may or may not run the request.
+   */
+  public void releaseWithoutCancellations() {
+    losesWhatFollows = true;
+    release();
   }
 
   /** Ends the present connections. */
@@ -126,6 +137,11 @@ public final class Tap implements AutoCloseable {
           caught.incrementAndGet();
           if (holds) {
             released.await();
+          }
+          if (losesWhatFollows) {
+            to.getOutputStream().write(bytes, 0, count);
+            from.getInputStream().transferTo(OutputStream.nullOutputStream());
+            return;
           }
         }
         tail = seen.substring(Math.max(0, seen.length() - OVERLAP));
