@@ -145,7 +145,7 @@ impl Server {
     pub fn cpu_time(&self) -> Result<Duration, Error> {
         let first = first_process(&self.data)?;
         let processes = children(first)?.into_iter().chain([first]);
-        Ok(TICK * processes.filter_map(cpu_ticks).sum())
+        Ok(processes.filter_map(cpu_time).sum())
     }
 
     /// Sends a signal to the postmaster and its children, and returns them.
@@ -282,10 +282,19 @@ fn children(of: Pid) -> Result<Vec<Pid>, Error> {
 }
 
 /// The user and system time of a process, and of the children that it has waited for.
-fn cpu_ticks(process: Pid) -> Option<u32> {
-    let status = std::fs::read_to_string(format!("/proc/{}/stat", process.as_raw_nonzero())).ok()?;
-    let times = status.rsplit(')').next()?.split_whitespace().skip(11).take(4);
-    times.map(|ticks| ticks.parse::<u32>().ok()).sum()
+fn cpu_time(process: Pid) -> Option<Duration> {
+    let read = |file| std::fs::read_to_string(format!("/proc/{}/{file}", process.as_raw_nonzero())).ok();
+    let status = read("stat")?;
+    let fields = status.rsplit(')').next()?.split_whitespace();
+    let two_from = |first| {
+        let both = fields.clone().skip(first).take(2);
+        both.map(|ticks| Some(TICK * ticks.parse().ok()?))
+            .sum::<Option<Duration>>()
+    };
+    // A backend that waits for a slow disk may use less than a tick in a whole measurement. Most kernels also count
+    // nanoseconds for each thread, and a process of PostgreSQL has only one.
+    let exact = read("schedstat").and_then(|text| text.split(' ').next()?.parse().ok());
+    Some(two_from(11)?.max(Duration::from_nanos(exact.unwrap_or(0))) + two_from(13)?)
 }
 
 /// Whether a process exists and is not a zombie. In `stat`, the state follows the name in parentheses.
