@@ -119,8 +119,14 @@ async fn pass(stream: TcpStream, to: SocketAddr, fault: &'static str, faults: Fa
     request.write(&response).await
 }
 
-/// Gives every third request a fault.
-pub(super) async fn proxy(listener: Listener, to: SocketAddr, seed: u64, faults: Faults) -> Result<()> {
+/// Gives every third request a fault, unless the network `is_repaired`.
+pub(super) async fn proxy(
+    listener: Listener,
+    to: SocketAddr,
+    seed: u64,
+    faults: Faults,
+    is_repaired: impl Fn() -> bool,
+) -> Result<()> {
     for number in 0_usize.. {
         let mut hasher = DefaultHasher::new();
         (seed, number).hash(&mut hasher);
@@ -132,12 +138,13 @@ pub(super) async fn proxy(listener: Listener, to: SocketAddr, seed: u64, faults:
             .filter(|one| *one.0 != "none")
             .map(|one| one.1)
             .sum();
-        let fault = if is_hit {
+        let stream = listener.accept().await?;
+        let fault = if is_hit && !is_repaired() {
             FAULTS[injected % FAULTS.len()]
         } else {
             "none"
         };
-        tokio::spawn(pass(listener.accept().await?, to, fault, faults.clone()));
+        tokio::spawn(pass(stream, to, fault, faults.clone()));
     }
     Ok(())
 }
@@ -268,7 +275,7 @@ async fn each_order_is_charged_once_or_refunded_or_stuck_under_kills_takeovers_a
     for ((name, address), at) in SERVICES.into_iter().zip(addresses).zip(0..) {
         let listener = Listener::new().await?;
         settings += &format!("{name}.url = 'http://{}'\n", listener.address()?);
-        proxies.spawn(proxy(listener, address, 3 * seed + at, faults.clone()));
+        proxies.spawn(proxy(listener, address, 3 * seed + at, faults.clone(), || false));
         services.push(service(plan.directory(), name, address).await?);
     }
     let file = plan.directory().join("services.toml");

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use covenant_client::v1::{SagaNoteKind, SagaProblem, SagaState};
 use covenant_tests::etcd::Etcd;
 use covenant_tests::prelude::*;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::http_orders::{Faults, GRACE, TIMEOUT, proxy};
 use super::http_server::Listener;
@@ -25,6 +27,12 @@ const ROUNDS: usize = 2;
 const MORE_ROUNDS: usize = 5;
 /// The orders of one kind in each of those rounds.
 const COPIES: usize = 4;
+/// How long the faults go on after a round's last kill. Pauses double up to a minute, and a try at PayPal also fails while
+/// its token cannot be renewed. So under endless faults, no time is enough for every order.
+const LAST_FAULTS: Duration = Duration::from_secs(20);
+
+/// The time from which the proxy injects no faults, if one is set.
+type Repair = watch::Sender<Option<Instant>>;
 
 async fn start(cluster: &Cluster, kind: Kind, suffix: &str) -> Result<(String, Kind)> {
     let (provider, (case, rate, _)) = kind;
@@ -51,7 +59,9 @@ async fn every_customer_pays_once_or_not_at_all_or_the_saga_is_stuck_and_says_wh
     let plan = Plan::new()?.on_etcd(&etcd, 2)?.set("etcd.lease_ms", 5_000);
     let mock = Mock::start(plan.others.iter().chain([&plan.coordinator])).await?;
     let services = copy_example(plan.directory(), listener.address()?, TIMEOUT, GRACE)?;
-    let _proxy = tokio::spawn(proxy(listener, mock.address, 1, Faults::default()));
+    let (repair, time) = watch::channel(None);
+    let is_repaired = move || time.borrow().is_some_and(|time| Instant::now() >= time);
+    let _proxy = tokio::spawn(proxy(listener, mock.address, 1, Faults::default(), is_repaired));
     let (mut cluster, mut orders) = (
         plan.set("http_services", services.display()).start().await?,
         Vec::new(),
@@ -83,13 +93,18 @@ async fn every_customer_pays_once_or_not_at_all_or_the_saga_is_stuck_and_says_wh
             cluster.member(owner).kill_and_restart().await?;
         }
     }
-    let stuck = audit(&cluster, &mock, &orders, &mut unseen).await?;
+    let stuck = audit(&cluster, &mock, &repair, &orders, &mut unseen).await?;
     ensure!(stuck <= orders.len() / 2, "{stuck} orders are stuck");
-    repeat_until_seen(&mut cluster, &mock, unseen).await
+    repeat_until_seen(&mut cluster, &mock, &repair, unseen).await
 }
 
 /// Starts more orders and kills their coordinator, until one of each kind has run its course.
-async fn repeat_until_seen(cluster: &mut Cluster, mock: &Mock, mut unseen: BTreeSet<Kind>) -> Result<()> {
+async fn repeat_until_seen(
+    cluster: &mut Cluster,
+    mock: &Mock,
+    repair: &Repair,
+    mut unseen: BTreeSet<Kind>,
+) -> Result<()> {
     let mut rounds = 0..MORE_ROUNDS;
     while !unseen.is_empty() {
         let Some(round) = rounds.next() else {
@@ -101,7 +116,7 @@ async fn repeat_until_seen(cluster: &mut Cluster, mock: &Mock, mut unseen: BTree
         }
         let owner = cluster.complete().await?;
         cluster.member(owner).kill_and_restart().await?;
-        audit(cluster, mock, &orders, &mut unseen).await?;
+        audit(cluster, mock, repair, &orders, &mut unseen).await?;
     }
     Ok(())
 }
@@ -111,9 +126,11 @@ async fn repeat_until_seen(cluster: &mut Cluster, mock: &Mock, mut unseen: BTree
 async fn audit(
     cluster: &Cluster,
     mock: &Mock,
+    repair: &Repair,
     orders: &[(String, Kind)],
     unseen: &mut BTreeSet<Kind>,
 ) -> Result<usize> {
+    repair.send_replace(Some(Instant::now() + LAST_FAULTS));
     let mut ended = Vec::new();
     for (id, kind) in orders {
         let rests = async || {
@@ -132,6 +149,7 @@ async fn audit(
             kind,
         ));
     }
+    repair.send_replace(None);
     let (mock, mut stuck) = (mock.books()?, 0);
     for (saga, kind @ (_, (.., expected))) in ended {
         let done = mock["books"][&saga.saga_id].as_array().into_iter().flatten();
