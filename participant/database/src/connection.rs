@@ -79,6 +79,17 @@ impl Database {
         }
     }
 
+    /// Whether the address is that of a pooler for PostgreSQL which shares sessions between its clients.
+    ///
+    /// # Errors
+    /// If the server cannot be reached or refuses the login.
+    pub async fn shares_sessions(&self) -> Result<bool, Error> {
+        match &self.kind {
+            Kind::Postgres(server) => Ok(Box::pin(server.connector.shares_sessions()).await?),
+            Kind::MySql(_) => Ok(false),
+        }
+    }
+
     /// Makes a client program of the server, such as `pg_dump`, connect as the last connection did, and adds its options.
     /// The password goes into its environment. `is_mariadb` tells MariaDB's programs from MySQL's.
     pub fn address_program(&self, command: &mut std::process::Command, is_mariadb: bool, options: &[&str]) {
@@ -162,9 +173,18 @@ impl Connection {
 
     /// Runs one statement, which commits by itself. Values come as text, and NULL as the empty text.
     pub(crate) async fn rows(&mut self, statement: &str) -> Result<Vec<Vec<String>>, Error> {
+        self.rows_within(ANSWER_TIMEOUT, statement).await
+    }
+
+    /// As [`Connection::rows`], for a statement whose work grows with the database.
+    pub(crate) async fn rows_within(
+        &mut self,
+        limit: Duration,
+        statement: &str,
+    ) -> Result<Vec<Vec<String>>, Error> {
         match self {
-            Self::Postgres(connection) => in_time(connection.rows(statement)).await,
-            Self::MySql(connection) => in_time(mysql::rows(connection, statement)).await,
+            Self::Postgres(connection) => within(limit, connection.rows(statement)).await,
+            Self::MySql(connection) => within(limit, mysql::rows(connection, statement)).await,
         }
     }
 

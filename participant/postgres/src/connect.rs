@@ -20,6 +20,9 @@ const PROBE_AFTER_S: u64 = SILENCE_MS / 2_000;
 /// The pause between two attempts to reach the server.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// How often two clients compare their sessions. A busy pooler may hand out the same ones by chance.
+const POOLER_ROUNDS: usize = 3;
+
 /// Queries that answer `off` if a host can be used.
 const IS_READ_ONLY: &str = "SHOW transaction_read_only";
 const IS_STANDBY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN 'on' ELSE 'off' END";
@@ -82,6 +85,14 @@ impl Connector {
         self.0.connect_unless(IS_STANDBY).await
     }
 
+    /// Whether the address is that of a pooler which shares sessions between its clients.
+    ///
+    /// # Errors
+    /// As [`Connector::connect`].
+    pub async fn shares_sessions(&self) -> Result<bool, Error> {
+        shares_sessions(&self.connect_to_read().await?, self.connect_to_read()).await
+    }
+
     /// The environment in which a program on libpq connects as the last connection did. It has the password.
     #[must_use]
     pub fn libpq_variables(&self) -> Vec<(String, String)> {
@@ -124,9 +135,9 @@ impl Connector {
             ("channelbinding", word(&config.get_channel_binding())),
             ("sslnegotiation", word(&config.get_ssl_negotiation())),
             ("targetsessionattrs", Some("any".into())),
+            ("sslmode", Some(self.0.tls.mode().into())),
         ];
-        let tls =
-            ["sslmode", "sslrootcert", "sslcert", "sslkey"].map(|name| (name, own.get(name).map(Into::into)));
+        let tls = ["sslrootcert", "sslcert", "sslkey"].map(|name| (name, own.get(name).map(Into::into)));
         let variable =
             |(name, value): (&str, Option<String>)| Some((format!("PG{}", name.to_uppercase()), value?));
         all.into_iter().chain(tls).filter_map(variable).collect()
@@ -311,6 +322,25 @@ async fn check_off(connection: &Connection, query: &str) -> Result<(), Error> {
         "off" => Ok(()),
         _ => Err(Error::ReadOnly),
     }
+}
+
+/// Whether a connection changes its session, or has that of a second one.
+pub(crate) async fn shares_sessions(
+    connection: &Connection,
+    second: impl Future<Output = Result<Connection, Error>>,
+) -> Result<bool, Error> {
+    let session = async |of| bounded(value(of, "SELECT pg_backend_pid()")).await;
+    let own = session(connection).await?;
+    // A server or pooler that has no session for a second client shares none.
+    let other = second.await.ok();
+    let mut is_shared = false;
+    for _ in 0..POOLER_ROUNDS {
+        if let Some(other) = &other {
+            is_shared |= session(other).await? == own;
+        }
+        is_shared |= session(connection).await? != own;
+    }
+    Ok(is_shared)
 }
 
 /// The first value of a query, as text. It prepares no statement, so it works through any pooler.

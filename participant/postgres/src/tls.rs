@@ -54,7 +54,7 @@ impl Tls {
         self.0.get("sslrootcert").is_some_and(|name| name == "system")
     }
 
-    fn mode(&self) -> &str {
+    pub(crate) fn mode(&self) -> &str {
         let default = if self.trusts_system() {
             "verify-full"
         } else {

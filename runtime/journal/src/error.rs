@@ -88,7 +88,7 @@ pub enum Error {
         path: PathBuf,
     },
     /// A restore into the directory was cut short.
-    #[error("the restore into {} did not finish; run the same command again", path.display())]
+    #[error("the restore into {} did not finish; run the same command again, or the one that it printed", path.display())]
     RestoreUnfinished {
         /// The data directory.
         path: PathBuf,

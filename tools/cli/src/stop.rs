@@ -109,3 +109,41 @@ pub(crate) async fn unless_stopped<T>(stop: Stop, answer: impl Future<Output = T
         () = stop.wait() => None,
     }
 }
+
+/// Lets a command clean up before SIGINT or SIGTERM ends it, with the code that a shell reports for that signal.
+pub(crate) struct DelayedExit(watch::Receiver<()>);
+
+impl DelayedExit {
+    pub(crate) fn start() -> Result<Self, Failure> {
+        let (mut terminate, mut interrupt) =
+            (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+        let (tell, told) = watch::channel(());
+        tokio::spawn(async move {
+            let signal = tokio::select! {
+                _ = terminate.recv() => SignalKind::terminate(),
+                _ = interrupt.recv() => SignalKind::interrupt(),
+            };
+            tell.send_replace(());
+            // A second Ctrl-C does not wait.
+            tokio::select! {
+                () = tell.closed() => {}
+                _ = interrupt.recv() => {}
+            }
+            std::process::exit(128 + signal.as_raw_value())
+        });
+        Ok(Self(told))
+    }
+
+    pub(crate) async fn signalled(&mut self) {
+        let _ = self.0.changed().await;
+    }
+
+    /// Ends the delay. Work that a signal has cut short has no result, and waits here for the exit.
+    pub(crate) async fn end<T>(self, result: Option<T>) -> T {
+        drop(self);
+        match result {
+            Some(result) => result,
+            None => std::future::pending().await,
+        }
+    }
+}

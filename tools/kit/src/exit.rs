@@ -37,7 +37,7 @@ pub enum Exit {
     /// A request may have been sent, and no definite answer came.
     Unknown = 7,
     /// A coordinator stopped with unfinished transactions; its next start finishes them. Or a saga is STUCK or was
-    /// settled manually.
+    /// settled manually. Or a restored site lacks objects.
     Unfinished = 8,
     /// A fault in this program, the server or stored data.
     Internal = 70,
@@ -59,7 +59,7 @@ Exit codes:
   7   the outcome is UNKNOWN: a request may have been sent and no definite answer came; the safe next step is printed
       (transfer: also EXPIRED)
   8   serve: stopped with unfinished transactions, which are listed; the next start finishes them;
-      saga: it is STUCK, or an operator settled a step manually
+      saga: it is STUCK, or an operator settled a step manually; restore: the site lacks the listed objects
   70  internal: a bug in this program or the server, or bad stored data such as a corrupt log
 
 With -o json, jsonl or yaml, a failure is also printed on stdout as an object `error` with `code`, `message`,

@@ -127,9 +127,10 @@ impl Address {
             mysql_async::Opts::from(self.options.clone()),
             tls_mode(&self.given),
         );
-        // An option file could name another server, or leave tables out.
+        // An option file could name another server, or leave tables out. MySQL reads ~/.mylogin.cnf even without defaults.
         command
             .arg("--no-defaults")
+            .env("MYSQL_TEST_LOGIN_FILE", "/dev/null/none")
             .env("MYSQL_PWD", &*self.password.current());
         let mut set = |name: &str, value: &str| {
             command.arg(format!("--{name}={value}"));

@@ -8,7 +8,7 @@ use mysql_async::prelude::Queryable;
 use super::{Address, NO_SUCH_TABLE, code, rows};
 use crate::{Checked, Error, Problem};
 
-const TABLE_ACCESS_DENIED: u16 = 1142;
+pub(super) const TABLE_ACCESS_DENIED: u16 = 1142;
 const COLUMN_ACCESS_DENIED: u16 = 1143;
 
 /// The most tables that a check names for one problem.
@@ -202,7 +202,7 @@ pub(super) async fn privileges(connection: &mut Conn, is_new: bool) -> Result<Ve
 }
 
 /// The login's account, the same in the spelling of GRANT, and the schema.
-async fn names(connection: &mut Conn) -> Result<(String, String, String), Error> {
+pub(super) async fn names(connection: &mut Conn) -> Result<(String, String, String), Error> {
     let names = connection
         .query_first("SELECT CURRENT_USER(), DATABASE()")
         .await?;
@@ -270,39 +270,6 @@ pub(crate) async fn rights_on_waits(connection: &mut Conn) -> Result<Vec<Problem
         );
     }
     Ok(found)
-}
-
-/// Fails unless the login has the rights for a dump on the whole schema.
-pub(crate) async fn check_sees_all(connection: &mut Conn) -> Result<(), Error> {
-    let (account, grantee, database) = names(connection).await?;
-    let mut lacking = vec!["SELECT", "SHOW VIEW", "TRIGGER", "EVENT", "EXECUTE"];
-    for grant in rows(connection, "SHOW GRANTS").await?.concat() {
-        let parts = grant
-            .strip_prefix("GRANT ")
-            .and_then(|rest| rest.split_once(".* TO ")?.0.split_once(" ON "));
-        let Some((list, schemas)) = parts else { continue };
-        let matches = connection.exec_first("SELECT DATABASE() LIKE ?", (schemas.trim_matches(['`', '"']),));
-        if matches.await? == Some(true) || schemas == "*" {
-            let has = |right| {
-                list.split(',')
-                    .any(|one| [right, "ALL PRIVILEGES"].contains(&one.trim()))
-            };
-            // Whoever may read all schemas also sees all routines.
-            lacking.retain(|right| !(has(right) || *right == "EXECUTE" && schemas == "*" && has("SELECT")));
-        }
-    }
-    let hidden = "SELECT IF(VERSION() LIKE '%MariaDB%', 'SELECT ON mysql.proc', 'SHOW_ROUTINE ON *.*') \
-        FROM information_schema.routines WHERE routine_schema = DATABASE() AND routine_definition IS NULL LIMIT 1";
-    if let Some(right) = connection.query_first::<String, _>(hidden).await? {
-        return Err(Error::Statement(format!(
-            "{account} cannot read the routines of other users; run GRANT {right} TO {grantee}"
-        )));
-    }
-    let (rights, on) = (lacking.join(", "), quoted(&database));
-    let why = format!(
-        "a dump by {account} could lack tables, triggers or routines; run GRANT {rights} ON {on}.* TO {grantee}"
-    );
-    lacking.is_empty().then_some(()).ok_or(Error::Statement(why))
 }
 
 async fn engines(connection: &mut Conn) -> Result<Vec<Problem>, Error> {
@@ -374,7 +341,7 @@ async fn filter(connection: &mut Conn) -> Result<Option<Problem>, Error> {
     Ok(None)
 }
 
-fn quoted(name: &str) -> String {
+pub(super) fn quoted(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 

@@ -2,6 +2,7 @@
 
 mod address;
 mod check;
+mod dumps;
 mod link;
 mod probes;
 mod waits;
@@ -17,7 +18,8 @@ use crate::prepared::Prepared;
 use crate::reads::{Listed, Proofs, START};
 use crate::{Error, Problem};
 pub(crate) use address::Address;
-pub(crate) use check::{check, check_again, check_sees_all, rights_on_waits};
+pub(crate) use check::{check, check_again, rights_on_waits};
+pub(crate) use dumps::{check_sees_all, unmet};
 pub(crate) use link::Link;
 pub(crate) use waits::Waits;
 

@@ -14,6 +14,9 @@ use crate::connection::Connection;
 /// A query for PostgreSQL, and the same for MySQL and MariaDB.
 type Both<'a> = [&'a str; 2];
 
+/// MariaDB opens every table to describe it.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(300);
+
 const NO_ROWS: &str = "SELECT 1 WHERE 1 = 0";
 
 const SERVER: Both = [
@@ -39,8 +42,55 @@ const FLOATS: &str = "SELECT CONCAT(table_name, '.', column_name) FROM informati
 const VERSIONED: &str = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() \
     AND table_type = 'SYSTEM VERSIONED'";
 
-const LAYOUT: &str = "SELECT CONCAT_WS(' ', table_name, partition_name, 'of', create_time) \
-    FROM information_schema.partitions WHERE table_schema = DATABASE()";
+const BY_TRANSACTION: &str = "SELECT 1 FROM information_schema.columns WHERE table_schema = DATABASE() \
+    AND generation_expression = 'ROW END' AND data_type = 'bigint'";
+
+/// A change that does not rebuild a table may keep its time.
+const LAYOUT: [&str; 3] = [
+    "SELECT CONCAT_WS(' ', table_name, partition_name, 'of', create_time) \
+     FROM information_schema.partitions WHERE table_schema = DATABASE()",
+    "SELECT CONCAT(MIN(table_name), ' with columns #', SUM(CRC32(column_name) + CRC32(column_type))) \
+     FROM information_schema.columns WHERE table_schema = DATABASE() GROUP BY CAST(table_name AS BINARY)",
+    "SELECT CONCAT(MIN(table_name), ' with constraints #', SUM(CRC32(constraint_name))) \
+     FROM information_schema.table_constraints WHERE table_schema = DATABASE() GROUP BY CAST(table_name AS BINARY)",
+];
+
+/// An event that ends deletes itself, which is no migration.
+const DEFINITIONS: [&str; 4] = [
+    "SELECT CONCAT_WS(' #', CONCAT('trigger ', trigger_name), CRC32(action_statement)) \
+     FROM information_schema.triggers WHERE event_object_schema = DATABASE()",
+    "SELECT CONCAT_WS(' #', CONCAT('routine ', routine_name), CRC32(routine_definition)) \
+     FROM information_schema.routines WHERE routine_schema = DATABASE()",
+    "SELECT CONCAT_WS(' #', CONCAT('view ', table_name), CRC32(view_definition)) \
+     FROM information_schema.views WHERE table_schema = DATABASE()",
+    "SELECT CONCAT_WS(' #', CONCAT('event ', event_name), CRC32(event_definition)) \
+     FROM information_schema.events WHERE event_schema = DATABASE() AND execute_at IS NULL AND ends IS NULL",
+];
+
+const TRIGGERS_AND_EVENTS: [&str; 2] = [
+    "SELECT 'trigger', trigger_name, '' FROM information_schema.triggers WHERE event_object_schema = DATABASE()",
+    "SELECT 'event', event_name, IF(status = 'ENABLED', 'enabled', '') FROM information_schema.events WHERE event_schema = DATABASE()",
+];
+
+/// Each gives the rights, their object in the current schema, the account, and whether it may pass them on.
+const GRANTS: [&str; 4] = [
+    "SELECT GROUP_CONCAT(DISTINCT privilege_type ORDER BY privilege_type SEPARATOR ', '), '*', grantee, is_grantable \
+     FROM information_schema.schema_privileges WHERE DATABASE() LIKE table_schema GROUP BY 3, 4",
+    "SELECT GROUP_CONCAT(privilege_type ORDER BY privilege_type SEPARATOR ', '), CONCAT('`', REPLACE(table_name, '`', '``'), '`'), \
+     grantee, is_grantable FROM information_schema.table_privileges WHERE table_schema = DATABASE() GROUP BY table_name, 3, 4",
+    "SELECT CONCAT(privilege_type, ' (`', REPLACE(column_name, '`', '``'), '`)'), CONCAT('`', REPLACE(table_name, '`', '``'), '`'), \
+     grantee, is_grantable FROM information_schema.column_privileges WHERE table_schema = DATABASE()",
+    "SELECT UPPER(REPLACE(proc_priv, 'Grant', 'Grant option')), CONCAT(routine_type, ' `', REPLACE(routine_name, '`', '``'), '`'), \
+     CONCAT(QUOTE(user), '@', QUOTE(host)), '' FROM mysql.procs_priv WHERE db = DATABASE()",
+];
+
+/// A partitioned table includes its partitions. Covenant's tables are queues, whose size at one moment would mislead the planner.
+const ANALYZE: Both = [
+    "SELECT 'ANALYZE ' || oid::regclass FROM pg_class WHERE relkind IN ('r', 'p', 'm') AND NOT relispartition \
+     AND relpersistence <> 't' AND oid >= 16384 AND relnamespace <> 'covenant_agent'::regnamespace AND relname <> 'covenant_outbox'",
+    "SELECT CONCAT('ANALYZE TABLE `', REPLACE(table_name, '`', '``'), '`') FROM information_schema.tables \
+     WHERE table_schema = DATABASE() AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')",
+];
 
 const BARRIERS: &str =
     "SELECT oid::regclass FROM pg_class WHERE relname = 'covenant_barrier_id' AND relkind = 'r'";
@@ -89,13 +139,22 @@ pub struct Contents {
 }
 
 impl Reader {
-    async fn values(&mut self, [postgres, mysql]: Both<'_>) -> Result<Vec<String>, Error> {
+    pub(super) async fn values(&mut self, [postgres, mysql]: Both<'_>) -> Result<Vec<String>, Error> {
         let sql = match self.connection {
             Connection::Postgres(_) => postgres,
             Connection::MySql(_) => mysql,
         };
-        let rows = self.connection.rows(sql).await;
+        let rows = self.connection.rows_within(CATALOG_TIMEOUT, sql).await;
         Ok(rows.map_err(|error| self.failed(error))?.concat())
+    }
+
+    /// The values of several queries for MySQL and MariaDB.
+    async fn mysql_values(&mut self, queries: &[&str]) -> Result<Vec<String>, Error> {
+        let mut all = Vec::new();
+        for query in queries {
+            all.extend(self.values([NO_ROWS, query]).await?);
+        }
+        Ok(all)
     }
 
     /// Describes the server.
@@ -145,13 +204,81 @@ impl Reader {
 
     /// Fails if the snapshot has lost a table's rows. Call it once `pg_dump` has locked the tables.
     pub async fn check_tables(&mut self) -> Result<(), Error> {
-        self.check_none_replaced(REPLACED).await
+        // A dump has no rows of a materialized view.
+        self.check_none_replaced(&format!("{REPLACED} AND relkind = 'r'"))
+            .await
     }
 
     /// Lists the tables and partitions of MySQL or MariaDB, each with the time of its creation. Their dumps lock nothing,
     /// and do not notice a table that is swapped with another, or a partition that is dropped.
     pub async fn layout(&mut self) -> Result<Vec<String>, Error> {
-        self.values([NO_ROWS, LAYOUT]).await
+        self.mysql_values(&LAYOUT).await
+    }
+
+    /// Lists the triggers, routines, views and lasting events of MySQL or MariaDB, each with a checksum. No snapshot covers them.
+    pub async fn definitions(&mut self) -> Result<Vec<String>, Error> {
+        self.mysql_values(&DEFINITIONS).await
+    }
+
+    /// Lists the triggers and events of MySQL or MariaDB: the kind, the name, and `enabled` for an event that is.
+    pub async fn triggers_and_events(&mut self) -> Result<Vec<[String; 3]>, Error> {
+        Ok(self
+            .mysql_values(&TRIGGERS_AND_EVENTS)
+            .await?
+            .as_chunks()
+            .0
+            .to_vec())
+    }
+
+    /// Lists the grants on a schema of MySQL or MariaDB as statements. Only a login that may read `mysql` sees those of others.
+    pub async fn grants(&mut self) -> Result<Vec<String>, Error> {
+        let mut all = self.mysql_values(&GRANTS[..3]).await?;
+        match self.mysql_values(&GRANTS[3..]).await {
+            Err(Error::Database(_, crate::Error::Statement(_))) => {}
+            on_routines => all.extend(on_routines?),
+        }
+        let statement = |[rights, object, account, passes_on]: &[String; 4]| {
+            let option = if passes_on == "YES" {
+                " WITH GRANT OPTION"
+            } else {
+                ""
+            };
+            // MariaDB's roles have no host.
+            format!(
+                "GRANT {rights} ON {object} TO {}{option};",
+                account.trim_end_matches("@''")
+            )
+        };
+        Ok(all.as_chunks().0.iter().map(statement).collect())
+    }
+
+    /// Whether a table of MariaDB is versioned by transaction, and not by time.
+    pub async fn versions_by_transaction(&mut self) -> Result<bool, Error> {
+        Ok(!self.mysql_values(&[BY_TRANSACTION]).await?.is_empty())
+    }
+
+    /// Whether this is a MariaDB whose timestamps end in 2106, and not in 2038.
+    pub async fn has_long_timestamps(&mut self) -> Result<bool, Error> {
+        let ask = "SELECT VERSION() LIKE '%MariaDB%' AND FROM_UNIXTIME(4000000000) IS NOT NULL";
+        Ok(self.mysql_values(&[ask]).await? == ["1"])
+    }
+
+    /// Whether the database was loaded from the dump with this stamp. The original has the stamp too.
+    ///
+    /// In PostgreSQL, one transaction has loaded all marks, whereas an agent writes the stamp in one of its own. In MySQL and
+    /// MariaDB, the dump's [`signature`] has run. If it has none, the marks' table must be younger than the backup.
+    pub async fn is_copy(&mut self, stamp: i64, unsigned_at_ms: Option<u64>) -> Result<bool, Error> {
+        let table = match unsigned_at_ms {
+            None => format!("table_name = 'covenant_identity' AND table_comment = 'copy of {stamp}'"),
+            Some(at) => format!("table_name = 'covenant_mark' AND UNIX_TIMESTAMP(create_time) * 1000 > {at}"),
+        };
+        let postgres = format!(
+            "SELECT 1 FROM covenant_agent.mark HAVING count(DISTINCT xmin::text) = 1 AND bool_or(bits = {stamp})"
+        );
+        let mysql = format!(
+            "SELECT 1 FROM covenant_mark, information_schema.tables WHERE bits = {stamp} AND table_schema = DATABASE() AND {table}"
+        );
+        Ok(!self.values([&postgres, &mysql]).await?.is_empty())
     }
 
     /// The longest statement that MySQL or MariaDB takes, in bytes.
@@ -194,6 +321,41 @@ impl Reader {
         let invalid = |_| self.failed(crate::Error::Statement(format!("{found:?} is no identity")));
         u128::from_str_radix(&found, 16).map(Lineage).map_err(invalid)
     }
+}
+
+/// The last statement of a dump of MySQL or MariaDB. It shows that a database is a copy, and was loaded to the end.
+#[must_use]
+pub fn signature(stamp: i64) -> String {
+    format!("ALTER TABLE covenant_identity COMMENT = 'copy of {stamp}';")
+}
+
+/// Collects the statistics of a restored database, and returns the errors of single tables. `progress` gets the number of
+/// tables that are done, and that of all.
+///
+/// # Errors
+/// If the server cannot be reached.
+pub async fn analyze(
+    name: &str,
+    database: &Database,
+    progress: impl Fn(usize, usize),
+) -> Result<Vec<String>, Error> {
+    let mut reader = Reader::connect(name, database).await?;
+    reader
+        .values([
+            "SET statement_timeout = 0; SET lock_timeout = 0",
+            "SET SESSION TRANSACTION READ WRITE",
+        ])
+        .await?;
+    let (statements, mut errors) = (reader.values(ANALYZE).await?, Vec::new());
+    for (done, statement) in statements.iter().enumerate() {
+        progress(done, statements.len());
+        match reader.connection.rows_within(Duration::MAX, statement).await {
+            Err(crate::Error::Statement(why)) => errors.push(format!("{name}: {statement}: {why}")),
+            result => drop(result.map_err(|error| reader.failed(error))?),
+        }
+    }
+    reader.close().await;
+    Ok(errors)
 }
 
 /// Parts a restored database from its original (N9), if it has the backup's stamp. It gets the identity of a random

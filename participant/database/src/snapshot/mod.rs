@@ -3,6 +3,7 @@
 //! Nothing that was opened during a hold is returned unless the coordinator has confirmed that the hold lasted.
 
 mod copies;
+mod needs;
 mod query;
 mod reader;
 
@@ -12,7 +13,8 @@ use covenant_client::{Operators, UnixMillis};
 use covenant_proto::v1::{HoldCommitsRequest, Stamp};
 use futures_util::future::join_all;
 
-pub use copies::{Contents, Server, adopt};
+pub use copies::{Contents, Server, adopt, analyze, signature};
+pub use needs::{Need, unmet};
 pub use query::{MAX_RESULT_BYTES, Rows};
 pub use reader::Reader;
 

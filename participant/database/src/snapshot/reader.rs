@@ -6,8 +6,10 @@ use crate::Database;
 use crate::connection::Connection;
 
 /// Takes back the agent's settings, so that a query means what it means in the application. A read-only session also
-/// refuses the statements that would commit by themselves.
-const MYSQL_SESSION: &str = "SET SESSION sql_mode = DEFAULT, SESSION lock_wait_timeout = DEFAULT; \
+/// refuses the statements that would commit by themselves. The driver's collation stays only if it is the database's too.
+const MYSQL_SESSION: &str = "SET @driver = @@collation_connection; SET NAMES utf8mb4; \
+    SET collation_connection = IF(@@collation_database = BINARY @driver, @@collation_database, @@collation_connection); \
+    SET SESSION sql_mode = DEFAULT, SESSION lock_wait_timeout = DEFAULT; \
     SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY";
 
 /// The tables whose files were replaced after the snapshot began. PostgreSQL shows them to it as empty.
@@ -93,6 +95,31 @@ impl Reader {
              AND (relation IN ({REPLACED}) OR relation NOT IN (SELECT oid FROM pg_class) AND pg_get_indexdef(relation) IS NULL)"
         );
         self.check_none_replaced(&read).await.map(|()| rows)
+    }
+
+    /// Returns what cancels the running query of this snapshot, from another connection. A server does not notice that a
+    /// client has left until it has a row to send.
+    pub async fn canceller<'a>(
+        &mut self,
+        database: &'a Database,
+    ) -> Result<impl Future<Output = Result<(), Error>> + use<'a>, Error> {
+        // Behind a pooler, the session serves another client after this transaction.
+        let cancel = [
+            "SELECT format('SELECT pg_cancel_backend(pid) FROM pg_locks WHERE pid = %s AND virtualxid = %L', pid, virtualxid) \
+             FROM pg_locks WHERE pid = pg_backend_pid() AND virtualxid = virtualtransaction",
+            "SELECT CONCAT('KILL QUERY ', CONNECTION_ID())",
+        ];
+        let (name, cancel) = (self.name.clone(), self.values(cancel).await?.concat());
+        Ok(async move {
+            let mut other = Self::connect(&name, database).await?;
+            let cancelled = other
+                .connection
+                .execute(&cancel)
+                .await
+                .map_err(|error| other.failed(error));
+            other.close().await;
+            cancelled
+        })
     }
 
     /// Fails if this query lists a table. MySQL and MariaDB refuse to read a truncated or rebuilt one themselves.

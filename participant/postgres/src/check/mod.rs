@@ -9,7 +9,7 @@ use futures_util::future::try_join;
 use tokio::time::Instant;
 use tokio_postgres::types::{ToSql, Type};
 
-use crate::connect::{Hosts, bounded, configure, value};
+use crate::connect::{Hosts, bounded, configure, shares_sessions};
 use crate::finding::{self, Finding};
 use crate::purpose::Purpose;
 use crate::sql::within;
@@ -17,9 +17,6 @@ use crate::{CONNECTIONS, Connection, Connector, Error, SILENCE_MS};
 
 /// How long the result of a check that passed is used, in milliseconds.
 pub const CHECK_EVERY_MS: u64 = 1_000;
-
-/// How often two clients compare their sessions. A busy pooler may hand out the same ones by chance.
-const POOLER_ROUNDS: usize = 3;
 
 /// The check of one database for one purpose.
 pub struct Check {
@@ -146,17 +143,7 @@ impl Check {
 
     /// Notes and returns whether a pooler shares sessions between its clients.
     async fn find_pooler(&self, hosts: &Hosts, connection: &Connection) -> Result<bool, Error> {
-        let session = async |of| bounded(value(of, "SELECT pg_backend_pid()")).await;
-        let own = session(connection).await?;
-        // A server or pooler that has no session for a second client shares none.
-        let other = hosts.connect().await.ok();
-        let mut is_shared = false;
-        for _ in 0..POOLER_ROUNDS {
-            if let Some(other) = &other {
-                is_shared |= session(other).await? == own;
-            }
-            is_shared |= session(connection).await? != own;
-        }
+        let is_shared = shares_sessions(connection, hosts.connect()).await?;
         let mut state = self.state();
         state.pooler = is_shared.then(|| Finding::pooler(self.purpose));
         state.is_durable = hosts.is_durable();

@@ -3,6 +3,7 @@
 mod holds;
 mod load;
 mod query;
+mod site_objects;
 mod site_refusals;
 mod sites;
 

@@ -123,3 +123,42 @@ async fn basic_tables_that_were_replaced_after_the_moment_are_not_shown_as_empty
     databases.orders.run("CREATE INDEX ON account (balance)").await?;
     Ok(readers[0].query(SUM).await.map(drop)?)
 }
+
+#[tokio::test]
+async fn basic_queries_have_the_usual_collation_and_end_with_the_command() -> Result<()> {
+    let databases = bank(Setup::default()).await?;
+    for collation in ["", "COLLATE utf8mb4_general_ci"] {
+        let table = "DROP TABLE transfer; CREATE TABLE transfer (id int, ref text); INSERT INTO transfer VALUES (1, '1')";
+        databases
+            .stock
+            .run(&format!(
+                "ALTER DATABASE stock CHARACTER SET utf8mb4 {collation}; {table}"
+            ))
+            .await?;
+        let compare = query(
+            &databases,
+            [SUM, "SELECT id FROM transfer WHERE ref = CAST(id AS CHAR)"],
+        );
+        compare.json(0).await?.has(r#"results.1.rows=[["1"]]"#)?;
+    }
+    let running = async |expected: [i64; 2]| {
+        let orders = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+        let stock = "SELECT count(*) FROM information_schema.processlist WHERE info LIKE 'SELECT BENCHMARK%'";
+        let found = [
+            databases.orders.number(orders).await?,
+            databases.stock.number(stock).await?,
+        ];
+        ensure!(found == expected, "{found:?} queries run");
+        Ok(())
+    };
+    // Unlike this function, SLEEP notices by itself that its client has left.
+    let mut command = query(
+        &databases,
+        ["SELECT pg_sleep(600)", "SELECT BENCHMARK(1e12, CRC32(RAND()))"],
+    )
+    .spawn()?;
+    eventually(async || running([1, 1]).await).await?;
+    command.interrupt()?;
+    command.finished(WAIT_LIMIT).await?.exits(130)?;
+    eventually(async || running([0, 0]).await).await
+}

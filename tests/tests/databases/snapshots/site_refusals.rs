@@ -3,12 +3,12 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use covenant_tests::databases::PASSWORD;
+use covenant_tests::databases::{PASSWORD, start_pgbouncer};
 
 use super::*;
 
 /// Writes a program that passes `--version` on, and otherwise runs the script. `$REAL` is the real one.
-fn stand_in(directory: &Path, name: &str, script: &str) -> Result<()> {
+pub(super) fn stand_in(directory: &Path, name: &str, script: &str) -> Result<()> {
     let path = directory.join(name);
     std::fs::write(
         &path,
@@ -46,6 +46,11 @@ async fn a_backup_that_would_lack_something_fails_and_leaves_nothing() -> Result
             r#"$REAL "$@"; mariadb $1 $2 $3 $4 $5 stock -e 'ALTER TABLE day DROP PARTITION a'"#,
             "\"day a of",
         ),
+        (
+            r#"$REAL "$@"; mariadb $1 $2 $3 $4 $5 stock -e 'CREATE TABLE seen (n int);
+                CREATE TRIGGER late AFTER INSERT ON day FOR EACH ROW INSERT INTO seen VALUES (1)'"#,
+            "trigger late",
+        ),
         (r#"$REAL "$@"; echo 'disk error' >&2; exit 2"#, "disk error"),
         (
             r#"echo "$@" >arguments; $REAL --no-defaults --no-data $(shift; echo "$@")"#,
@@ -68,21 +73,64 @@ async fn a_backup_that_would_lack_something_fails_and_leaves_nothing() -> Result
         .exits(1)
         .await?
         .says(&["the table transfer was truncated"])?;
+    missing_rights_are_named(&site, &path).await?;
+    a_pooler_is_refused(&site, &path).await?;
+    assert_eq!(folder.path().read_dir()?.count(), 0);
+
+    // Neither takes anything from the dump.
+    site.orders
+        .run("CREATE MATERIALIZED VIEW sales AS SELECT 1")
+        .await?;
+    stand_in(
+        programs,
+        "pg_dump",
+        r#"psql -qc 'REFRESH MATERIALIZED VIEW sales' && exec $REAL "$@""#,
+    )?;
+    stand_in(
+        programs,
+        "mariadb-dump",
+        r#"$REAL "$@" && mariadb $1 $2 $3 $4 $5 stock -e 'CREATE TABLE IF NOT EXISTS report (n int)'"#,
+    )?;
+    with("PG_BINDIR")
+        .env("MYSQL_BINDIR", programs)
+        .exits(0)
+        .await
+        .map(drop)
+}
+
+async fn a_pooler_is_refused(site: &Databases, path: &Path) -> Result<()> {
+    let (directory, (address, _port)) = (scratch()?, covenant_tests::server::free_port()?);
+    let _pooler = start_pgbouncer(&site.orders, directory.path(), address).await?;
+    let mut pooled = site.orders.clone();
+    pooled.address = address;
+    with_urls(backup(site, path), [&pooled, &site.stock])
+        .exits(2)
+        .await?
+        .says(&["a pooler that shares sessions"])
+}
+
+async fn missing_rights_are_named(site: &Databases, path: &Path) -> Result<()> {
+    site.orders
+        .run("ALTER TABLE account ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+        .await?;
+    backup(site, path)
+        .exits(6)
+        .await?
+        .says(&["account", "BYPASSRLS"])?;
+    site.orders.admin("ALTER ROLE app BYPASSRLS").await?;
     site.stock.admin("REVOKE TRIGGER ON stock.* FROM app").await?;
-    backup(&site, &path)
+    backup(site, path)
         .exits(1)
         .await?
         .says(&["GRANT TRIGGER ON `stock`.*"])?;
     site.stock
         .admin("GRANT TRIGGER ON stock.* TO app; CREATE PROCEDURE p() SELECT 1")
         .await?;
-    backup(&site, &path)
+    backup(site, path)
         .exits(1)
         .await?
         .says(&["GRANT SELECT ON mysql.proc"])?;
-    site.stock.admin("GRANT SELECT ON mysql.proc TO app").await?;
-    assert_eq!(folder.path().read_dir()?.count(), 0);
-    Ok(())
+    site.stock.admin("GRANT SELECT ON mysql.proc TO app").await
 }
 
 #[tokio::test]

@@ -345,3 +345,38 @@ async fn n9_a_copy_on_the_same_servers_cannot_be_mixed_up_with_its_original() ->
     assert_eq!(client.operators().all_losses(WAIT_LIMIT).await?, []);
     Ok(())
 }
+
+#[tokio::test]
+async fn basic_dump_programs_connect_as_the_url_says() -> Result<()> {
+    let site = bank(Setup::default()).await?;
+    let (data, home) = (site.orders.data().await?, site.directory());
+    let make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=server \
+        -addext subjectAltName=IP:127.0.0.1,DNS:127.0.0.1 -keyout server.key -out server.crt && chown --reference=. server.*";
+    shell(make).dir(&data).exits(0).await?;
+    site.orders.admin("ALTER SYSTEM SET ssl = on").await?;
+    site.orders.admin("SELECT pg_reload_conf()").await?;
+    eventually(async || contains(&site.orders.value::<String>("SHOW ssl").await?, &["on"])).await?;
+    // Only MySQL has a login file. Without a terminal, its editor reads the password from the input.
+    if site.stock.kind == covenant_tests::databases::Kind::Mysql {
+        let save = r#"echo wrong | PATH="$MYSQL_BINDIR:$PATH" setsid -w mysql_config_editor set --password && test -s .mylogin.cnf"#;
+        shell(save).env("HOME", home).dir(home).exits(0).await?;
+    }
+    let urls = urls(site.both()).replace(' ', "?sslrootcert=system ");
+    let command = || {
+        backup(&site, &home.join("b"))
+            .env("COVENANT_DATABASES", &urls)
+            .env("SSL_CERT_FILE", data.join("server.crt"))
+            .env("HOME", home)
+    };
+    super::site_refusals::stand_in(
+        home,
+        "pg_dump",
+        r#"PGHOSTADDR=127.0.0.1 PGHOST=localhost exec $REAL "$@""#,
+    )?;
+    command()
+        .env("PG_BINDIR", home)
+        .exits(6)
+        .await?
+        .says(&["does not match host name"])?;
+    command().exits(0).await.map(drop)
+}

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::backup_file::{AuditArgs, NewFile, Summary, check, mebibytes};
 use super::offline::DirectoryArgs;
+use super::site::SiteArgs;
 use crate::admin::agrees;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, Table, say};
@@ -39,8 +40,9 @@ Exit codes:
   2   the file is not a complete backup
   4   a database was not reached
   5   permission was denied
-  6   the directory or a database is not empty, or a dump cannot be loaded
+  6   the directory or a database is not empty, or the site would lack rows or something that guards them
   7   the restore of a site was interrupted
+  8   the site is restored and can serve, but lacks the objects that are listed
 
 Examples:
   covenant restore --from c1.backup --dry-run
@@ -53,9 +55,8 @@ pub(crate) struct RestoreArgs {
     /// The directory to create.
     #[arg(long, value_name = "DIR", required_unless_present = "dry_run")]
     data_dir: Option<PathBuf>,
-    /// For a site: the address of an empty database; repeat it for each. Default: the variable COVENANT_DATABASES, with white space between them.
-    #[arg(long = "database", value_name = "NAME=URL")]
-    databases: Vec<String>,
+    #[command(flatten)]
+    site: SiteArgs,
     /// Only verify the backup and describe it. For a site with --data-dir, also check the directory and the databases.
     #[arg(long)]
     dry_run: bool,
@@ -138,9 +139,9 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<Exit, Failure> {
     args.by.check()?;
     if args.from.is_dir() {
         let into = (args.data_dir.as_deref(), args.dry_run);
-        return super::site::restore(&args.from, into, &args.databases, args.by, args.output).await;
+        return super::site::restore(&args.from, into, &args.site, args.by, args.output).await;
     }
-    if !args.databases.is_empty() {
+    if args.site != SiteArgs::default() {
         let why = format!(
             "{} is no directory, and only a backup with --site has databases",
             args.from.display()

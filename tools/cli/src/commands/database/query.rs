@@ -10,9 +10,10 @@ use super::Databases;
 use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
 use crate::holds::{HoldArgs, failed};
-use crate::output::{Output, Table, write};
+use crate::output::{Output, Table, say, write};
 use crate::parse::time_text;
 use crate::progress::Progress;
+use crate::stop::DelayedExit;
 
 /// The largest file with a query.
 const MAX_SQL_BYTES: usize = 1 << 20;
@@ -24,7 +25,7 @@ Each transaction of the coordinator is in all the results or in none. Commits wa
 but not while the queries run. With TLS, the command needs the role operator.
 
 Values are text as the database prints it, also in JSON. Nothing is printed unless all queries succeed.
-See docs/guides/snapshots.md.
+Ctrl-C cancels them in the servers. See docs/guides/snapshots.md.
 
 Exit codes:
   0   the results were printed
@@ -90,18 +91,38 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             rows,
         })
     };
-    let results = try_join_all(readers.iter_mut().zip(&queries).map(ask))
-        .await
-        .map_err(failed)?;
+    let mut cancellers = Vec::new();
+    for reader in &mut readers {
+        cancellers.push(
+            reader
+                .canceller(databases.get(reader.name())?)
+                .await
+                .map_err(failed)?,
+        );
+    }
+    let mut delay = DelayedExit::start()?;
+    let results = tokio::select! {
+        results = try_join_all(readers.iter_mut().zip(&queries).map(ask)) => Some(results),
+        () = delay.signalled() => None,
+    };
+    if !matches!(results, Some(Ok(_))) {
+        for error in join_all(cancellers).await.into_iter().filter_map(Result::err) {
+            say(&format!("warning: a query may still be running: {error}"));
+        }
+    }
+    let results = delay.end(results).await.map_err(failed)?;
     join_all(readers.into_iter().map(Reader::close)).await;
     drop(progress);
     let snapshot = Snapshot { moment, results };
-    match args.csv {
-        true => drop(write(&csv(&snapshot.results))?),
+    let print = move || match args.csv {
+        true => write(&csv(&snapshot.results)).map(drop),
         false => args
             .output
-            .one(&snapshot, |_| snapshot.results.iter().map(table).collect())?,
-    }
+            .one(&snapshot, |_| snapshot.results.iter().map(table).collect()),
+    };
+    // A slow reader must not block the thread that listens for Ctrl-C.
+    let printed = tokio::task::spawn_blocking(print).await;
+    printed.map_err(|error| Failure::internal("OUTPUT", error.to_string()))??;
     Ok(Exit::Done)
 }
 

@@ -10,19 +10,16 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use covenant_database::Database;
-use covenant_database::snapshot::{Reader, Server};
+use covenant_database::snapshot::{Reader, Server, signature};
 use memchr::memmem;
 use tokio::io::AsyncReadExt;
 
 use super::manifest::{Dumped, Sum};
-use super::programs::{Job, MARIADB, POSTGRES, Program, Running, release};
+use super::programs::{Job, MARIADB, POSTGRES, Program, Running, connect, release};
 use crate::commands::backup_file::unwritable;
 use crate::exit::{Exit, Failure};
 use crate::holds::failed;
 use crate::output::say;
-
-/// A restored subscription would name the original's replication slot.
-const PG_DUMP: &str = "--format=custom --no-subscriptions";
 
 const MYSQL_DUMP: &str = "--single-transaction --routines --events --hex-blob --no-tablespaces --skip-add-drop-table \
     --skip-add-locks --default-character-set=utf8mb4 --max-allowed-packet=1G";
@@ -32,14 +29,27 @@ const FIRST_TABLE: &[u8] = b"\nCREATE TABLE ";
 
 const PIECE_BYTES: usize = 64 << 10;
 
+/// The options that decide what a dump contains.
+pub(super) fn options(product: &str, with_history: bool) -> String {
+    match product {
+        // A restored subscription would name the original's replication slot.
+        POSTGRES => "--no-subscriptions".into(),
+        MARIADB if with_history => format!("{MYSQL_DUMP} --dump-history"),
+        MARIADB => MYSQL_DUMP.into(),
+        // To read its GTIDs, MySQL's program would lock the whole server.
+        _ => format!("{MYSQL_DUMP} --set-gtid-purged=OFF"),
+    }
+}
+
 /// A database to dump.
 pub(super) struct Source<'a> {
     database: &'a Database,
     reader: Reader,
     server: Server,
     program: Program,
-    /// The tables before the hold.
-    layout: Vec<String>,
+    /// MariaDB's program dumps the history of all tables or of none, and fails at one that is versioned by transaction.
+    with_history: bool,
+    before: Schema,
 }
 
 /// A snapshot that is open, with its stamp.
@@ -67,7 +77,7 @@ async fn read_more(running: &mut Running, output: &mut Vec<u8>) -> Result<bool, 
 
 impl<'a> Source<'a> {
     pub(super) async fn connect(name: &str, database: &'a Database) -> Result<Self, Failure> {
-        let mut reader = Reader::connect(name, database).await.map_err(failed)?;
+        let mut reader = connect(name, database).await?;
         let server = reader.server().await.map_err(failed)?;
         reader.check_sees_all().await.map_err(failed)?;
         let program = Program::find(Job::Dump, &server.product, &server.version)?;
@@ -78,7 +88,8 @@ impl<'a> Source<'a> {
             ));
         }
         Ok(Self {
-            layout: reader.layout().await.map_err(failed)?,
+            before: Schema::read(&mut reader).await?,
+            with_history: !reader.versions_by_transaction().await.map_err(failed)?,
             database,
             reader,
             server,
@@ -86,13 +97,10 @@ impl<'a> Source<'a> {
         })
     }
 
-    fn dumps_history(&self) -> bool {
-        self.server.product == MARIADB && release(MARIADB, &self.server.version) >= vec![10, 11]
-    }
-
-    fn start(&self, options: &str) -> Result<Running, Failure> {
+    fn start(&self, more: &str) -> Result<Running, Failure> {
+        let options = format!("{} {more}", options(&self.server.product, self.with_history));
         self.program
-            .start(("BACKUP_FAILED", self.reader.name()), self.database, options)
+            .start(("BACKUP_FAILED", self.reader.name()), self.database, &options)
     }
 
     /// The part for which commits wait. A program gets until the hold's end to open its snapshot.
@@ -101,13 +109,7 @@ impl<'a> Source<'a> {
         if let Some(id) = self.reader.export().await.map_err(failed)? {
             return Ok(Opened::Exported(stamp, id));
         }
-        let more = match &*self.server.product {
-            _ if self.dumps_history() => "--dump-history",
-            MARIADB => "",
-            // To read its GTIDs, MySQL's program would lock the whole server.
-            _ => "--set-gtid-purged=OFF",
-        };
-        let (mut running, mut output) = (self.start(&format!("{MYSQL_DUMP} {more}"))?, Vec::new());
+        let (mut running, mut output) = (self.start("")?, Vec::new());
         while memmem::find(&output, FIRST_TABLE).is_none() {
             if !tokio::time::timeout_at(until, read_more(&mut running, &mut output))
                 .await
@@ -130,8 +132,10 @@ impl<'a> Source<'a> {
         let (stamp, mut running, mut piece) = match opened {
             Opened::Dumping(stamp, running, output) => (stamp, *running, output),
             Opened::Exported(stamp, id) => {
-                let (mut running, mut output) =
-                    (self.start(&format!("{PG_DUMP} --snapshot={id}"))?, Vec::new());
+                let (mut running, mut output) = (
+                    self.start(&format!("--format=custom --snapshot={id}"))?,
+                    Vec::new(),
+                );
                 if !read_more(&mut running, &mut output).await? {
                     return Err(running.failed("has printed nothing"));
                 }
@@ -141,11 +145,12 @@ impl<'a> Source<'a> {
         };
         let name = self.reader.name().to_owned();
         let mut contents = self.reader.contents().await.map_err(failed)?;
-        contents.without_history.retain(|_| !self.dumps_history());
+        contents.without_history.retain(|_| !self.with_history);
+        let grants = self.reader.grants().await.map_err(failed)?;
         self.reader.close().await;
         let plain = name.replace(|one: char| !one.is_ascii_alphanumeric(), "-");
         let file = format!("{number}-{plain}.{}", if is_text { "sql" } else { "dump" });
-        let (path, stamp) = (directory.join(&file), stamp.to_string());
+        let (path, last, stamp) = (directory.join(&file), signature(stamp) + "\n", stamp.to_string());
         let mut target = create(&path)?;
         // The stamp may lie across two pieces, so each begins with `kept` bytes of the one before.
         let (mut sum, mut kept, mut has_stamp) = (Sum::default(), 0, !is_text);
@@ -168,7 +173,11 @@ impl<'a> Source<'a> {
             ));
         }
         if is_text {
-            check_layout(&name, self.database, &self.layout).await?;
+            self.before.check_unchanged(&name, self.database).await?;
+            target
+                .write_all(last.as_bytes())
+                .map_err(|error| unwritable(&path, &error))?;
+            sum.add(last.as_bytes());
         }
         Ok(Dumped {
             name,
@@ -177,19 +186,47 @@ impl<'a> Source<'a> {
             program: self.program.version,
             stamp,
             contents,
+            grants,
         })
     }
 }
 
-/// It uses a new connection, because a server closes one that is idle for the hours of a dump.
-async fn check_layout(name: &str, database: &Database, before: &[String]) -> Result<(), Failure> {
-    let mut reader = Reader::connect(name, database).await.map_err(failed)?;
-    let now = BTreeSet::from_iter(reader.layout().await.map_err(failed)?);
-    reader.close().await;
-    before.iter().find(|one| !now.contains(*one)).map_or(Ok(()), |changed| {
-let why = format!("{name}: the table or partition {changed:?} was altered, replaced or dropped during the dump; try again");
-Err(Failure::new(Exit::WrongState, "BACKUP_FAILED", why))
-})
+/// What no snapshot of MySQL or MariaDB covers.
+struct Schema {
+    tables: Vec<String>,
+    definitions: BTreeSet<String>,
+}
+
+impl Schema {
+    async fn read(reader: &mut Reader) -> Result<Self, Failure> {
+        Ok(Self {
+            tables: reader.layout().await.map_err(failed)?,
+            definitions: BTreeSet::from_iter(reader.definitions().await.map_err(failed)?),
+        })
+    }
+
+    /// A new table alone does no harm, because nothing in the dump refers to it.
+    async fn check_unchanged(&self, name: &str, database: &Database) -> Result<(), Failure> {
+        // A server closes a connection that is idle for the hours of a dump.
+        let mut reader = Reader::connect(name, database).await.map_err(failed)?;
+        let now = Self::read(&mut reader).await?;
+        reader.close().await;
+        let tables = BTreeSet::from_iter(now.tables);
+        let table = self.tables.iter().find(|one| !tables.contains(*one));
+        let change = match (
+            table,
+            self.definitions.symmetric_difference(&now.definitions).next(),
+        ) {
+            (Some(table), _) => format!("the table or partition {table:?} was altered, replaced or dropped"),
+            (None, Some(other)) => format!("{other:?} was created, altered or dropped"),
+            (None, None) => return Ok(()),
+        };
+        Err(Failure::new(
+            Exit::WrongState,
+            "BACKUP_FAILED",
+            format!("{name}: {change} during the dump; try again"),
+        ))
+    }
 }
 
 /// Creates a file that only its owner can read.

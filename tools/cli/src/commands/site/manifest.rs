@@ -18,7 +18,7 @@ pub(crate) const NAME: &str = "manifest.json";
 
 pub(super) const FORMAT: u64 = 1;
 
-const MAX_BYTES: usize = 16 << 20;
+const MAX_BYTES: usize = 256 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Manifest {
@@ -50,6 +50,9 @@ pub(super) struct Dumped {
     pub(super) stamp: String,
     #[serde(flatten)]
     pub(super) contents: Contents,
+    /// The grants on a schema of MySQL or MariaDB, which its dump lacks.
+    #[serde(default)]
+    pub(super) grants: Vec<String>,
 }
 
 /// Something that a restore does not take back to the backup's moment.
@@ -83,7 +86,7 @@ impl Dumped {
             (
                 "history",
                 &all.without_history,
-                "before MariaDB 10.11, a dump has only the table's current rows",
+                "the dump has only its current rows, because a table of the database is versioned by transaction",
             ),
         ];
         kinds.into_iter().flat_map(move |(kind, names, consequence)| {

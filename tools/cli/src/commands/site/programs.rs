@@ -1,15 +1,19 @@
 //! Finds and runs the databases' own programs for dumps. A password reaches them only through their environment.
 
+use std::fs::File;
 use std::path::PathBuf;
 use std::process::Stdio;
 
 use covenant_database::Database;
+use covenant_database::snapshot::{self, Reader};
 use covenant_kit::child;
-use tokio::io::AsyncReadExt;
+use futures_util::future::OptionFuture;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
 
 use crate::exit::{Exit, Failure};
+use crate::holds::failed;
 use crate::output::say;
 
 pub(super) const POSTGRES: &str = "PostgreSQL";
@@ -17,6 +21,33 @@ pub(super) const MARIADB: &str = "MariaDB";
 
 /// How much of the end of a program's messages is kept.
 const MAX_MESSAGE_BYTES: usize = 2_000;
+
+/// From this version on, libpq knows `sslrootcert=system`.
+const SYSTEM_ROOTS: u32 = 16;
+
+/// Connects to a database on which a program will work.
+pub(super) async fn connect(name: &str, database: &Database) -> Result<Reader, Failure> {
+    let is_shared = database.shares_sessions().await;
+    if is_shared.map_err(|error| failed(snapshot::Error::Database(name.into(), error)))? {
+        let why = "the URL leads to a pooler that shares sessions, where the settings of pg_dump and pg_restore would break \
+            the queries of other clients; give the address of the server itself, or of a pool in session mode";
+        return Err(Failure::usage("DATABASE_URL", format!("{name}: {why}")));
+    }
+    Reader::connect(name, database).await.map_err(failed)
+}
+
+/// Passes on each line of a program's output, with its end.
+pub(super) async fn each_line(
+    output: Option<impl AsyncRead + Unpin>,
+    mut take: impl FnMut(&mut [u8]),
+) -> std::io::Result<()> {
+    let (mut output, mut line) = (BufReader::new(output.expect("it is piped")), Vec::new());
+    while output.read_until(b'\n', &mut line).await? > 0 {
+        take(&mut line);
+        line.clear();
+    }
+    Ok(())
+}
 
 #[derive(Clone, Copy)]
 pub(super) enum Job {
@@ -111,39 +142,68 @@ impl Program {
     /// Starts it with pipes. A failure gets this code, and the database's name. It is killed when the result is dropped.
     pub(super) fn start(
         &self,
-        (code, name): (&'static str, &str),
+        label: (&'static str, &str),
         database: &Database,
         options: &str,
     ) -> Result<Running, Failure> {
+        self.spawn(label, self.command_for(database, options))
+            .map(Running::keeping_messages)
+    }
+
+    /// As [`Program::start`], but the caller reads its messages, which are in English.
+    pub(super) fn start_watched(
+        &self,
+        label: (&'static str, &str),
+        database: &Database,
+        options: &str,
+    ) -> Result<Running, Failure> {
+        let mut command = self.command_for(database, options);
+        command.env("LC_ALL", "C").stdout(Stdio::null());
+        self.spawn(label, command)
+    }
+
+    /// As [`Program::start`], for work on a file alone.
+    pub(super) fn start_on(
+        &self,
+        label: (&'static str, &str),
+        input: File,
+        options: &[&str],
+    ) -> Result<Running, Failure> {
+        let mut command = Command::from(child::command(&self.path, options));
+        command.stdin(input).stdout(Stdio::piped());
+        self.spawn(label, command).map(Running::keeping_messages)
+    }
+
+    fn command_for(&self, database: &Database, options: &str) -> Command {
         let mut command = child::command(&self.path, &[]);
         database.address_program(
             &mut command,
             self.product == MARIADB,
             &Vec::from_iter(options.split_whitespace()),
         );
-        let mut command = Command::from(command);
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        let roots = "PGSSLROOTCERT";
+        if self.release() < vec![SYSTEM_ROOTS]
+            && command
+                .get_envs()
+                .any(|one| one == (roots.as_ref(), Some("system".as_ref())))
+            && let Some(file) = openssl_probe::probe().cert_file
+        {
+            command.env(roots, file);
+        }
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.into()
+    }
+
+    fn spawn(&self, (code, name): (&'static str, &str), mut command: Command) -> Result<Running, Failure> {
+        command.stderr(Stdio::piped());
         let who = format!("{name}: {}", self.path.display());
         // In a group of its own, it leaves Ctrl-C to this process.
         let spawned = command.kill_on_drop(true).process_group(0).spawn();
-        let mut child =
+        let child =
             spawned.map_err(|why| Failure::new(Exit::WrongState, "DUMP_PROGRAM", format!("{who}: {why}")))?;
-        let mut stderr = child.stderr.take().expect("it is piped");
-        let messages = tokio::spawn(async move {
-            let mut kept = Vec::new();
-            while let Ok(1..) = stderr.read_buf(&mut kept).await {
-                kept.drain(..kept.len().saturating_sub(MAX_MESSAGE_BYTES));
-            }
-            String::from_utf8_lossy(&kept)
-                .trim()
-                .replace(char::is_control, " ")
-        });
         Ok(Running {
             child,
-            messages,
+            messages: None,
             code,
             who,
         })
@@ -172,22 +232,44 @@ fn directories(variable: &str) -> Vec<PathBuf> {
 
 pub(super) struct Running {
     pub(super) child: Child,
-    messages: JoinHandle<String>,
+    messages: Option<JoinHandle<String>>,
     code: &'static str,
     who: String,
 }
 
 impl Running {
+    fn keeping_messages(mut self) -> Self {
+        let mut stderr = self.child.stderr.take().expect("it is piped");
+        let messages = tokio::spawn(async move {
+            let mut kept = Vec::new();
+            while let Ok(1..) = stderr.read_buf(&mut kept).await {
+                kept.drain(..kept.len().saturating_sub(MAX_MESSAGE_BYTES));
+            }
+            String::from_utf8_lossy(&kept)
+                .trim()
+                .replace(char::is_control, " ")
+        });
+        self.messages = Some(messages);
+        self
+    }
+
     pub(super) fn failed(&self, why: impl std::fmt::Display) -> Failure {
         Failure::new(Exit::WrongState, self.code, format!("{} {why}", self.who))
     }
 
-    /// Waits for its end, and passes its warnings on. Call it only once.
+    /// Waits for its end, and passes its warnings on.
     pub(super) async fn ended(&mut self) -> Result<(), Failure> {
         let status = self.child.wait().await.map_err(|why| self.failed(why))?;
-        let messages = (&mut self.messages).await.unwrap_or_default();
+        let messages = OptionFuture::from(self.messages.take())
+            .await
+            .and_then(Result::ok)
+            .unwrap_or_default();
         if !status.success() {
-            return Err(self.failed(format!("has failed ({status}): {messages}")));
+            let way = match messages.contains("row-level security") {
+                true => "; use a login that has BYPASSRLS",
+                false => "",
+            };
+            return Err(self.failed(format!("has failed ({status}): {messages}{way}")));
         }
         if !messages.is_empty() {
             say(&format!("warning: {}: {messages}", self.who));

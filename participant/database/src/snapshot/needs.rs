@@ -1,0 +1,112 @@
+//! Asks a server whether it has what the objects of a dump need. It changes nothing.
+
+use std::collections::BTreeSet;
+
+use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
+
+use crate::connection::Connection;
+use crate::{Database, Error};
+
+/// What an object needs outside its dump. A definer is a user and a host, or a role.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Need {
+    /// The login can create this extension of PostgreSQL.
+    Extension(String),
+    /// The login can use this tablespace of PostgreSQL.
+    Tablespace(String),
+    /// The login can give objects to this role of PostgreSQL.
+    Owner(String),
+    /// This definer exists.
+    Definer(Vec<String>),
+    /// This definer can run its triggers.
+    RunTriggers(Vec<String>),
+    /// The login can create objects of this definer.
+    CreateAs(Vec<String>),
+    /// The login can create triggers.
+    CreateTriggers,
+    /// The login can create events.
+    CreateEvents,
+    /// The binary log takes the login's triggers and functions.
+    LogPrograms,
+    /// The binary log takes functions that may write and are not deterministic.
+    LogUnsafeFunctions,
+}
+
+/// Says for each need that is not met what is wrong, and what to do.
+///
+/// # Errors
+/// If the server cannot be reached or refuses the login.
+pub async fn unmet(
+    name: &str,
+    database: &Database,
+    needs: &BTreeSet<Need>,
+) -> Result<Vec<String>, super::Error> {
+    let find = async {
+        let (mut connection, mut found) = (database.connect().await?, Vec::new());
+        for need in needs {
+            found.extend(match &mut connection {
+                Connection::Postgres(connection) => in_postgres(&connection.client, need).await?,
+                Connection::MySql(link) => crate::mysql::unmet(link, need).await?,
+            });
+        }
+        connection.close().await;
+        Ok(found)
+    };
+    find.await
+        .map_err(|error| super::Error::Database(name.to_owned(), error))
+}
+
+async fn in_postgres(client: &Client, need: &Need) -> Result<Option<String>, Error> {
+    let ask = async |sql: &str, name: &String| {
+        let row = client.query_opt(sql, &[name]).await?;
+        Ok::<Option<bool>, Error>(row.map(|row| row.get(0)))
+    };
+    Ok(match need {
+        Need::Extension(name) => {
+            let is_certain = "SELECT installed_version IS NOT NULL OR current_setting('is_superuser')::bool \
+                FROM pg_available_extensions WHERE name = $1";
+            match ask(is_certain, name).await? {
+                None => Some(format!(
+                    "the server lacks the extension {name:?}; install its package"
+                )),
+                Some(false) if is_forbidden(client, name).await? => Some(format!(
+                    "the login cannot create the extension {name:?}; restore as a superuser"
+                )),
+                Some(_) => None,
+            }
+        }
+        Need::Tablespace(name) => {
+            let may_use = "SELECT has_tablespace_privilege(t.oid, 'CREATE') OR t.oid = dattablespace \
+                FROM pg_tablespace t, pg_database WHERE spcname = $1 AND datname = current_database()";
+            match ask(may_use, name).await? {
+                None => Some(format!("the server lacks the tablespace {name:?}; create it")),
+                Some(false) => Some(format!(
+                    "the login cannot use the tablespace {name:?}; grant it CREATE there"
+                )),
+                Some(true) => None,
+            }
+        }
+        Need::Owner(name) => {
+            let is_member = ask(
+                "SELECT pg_has_role(oid, 'MEMBER') FROM pg_roles WHERE rolname = $1",
+                name,
+            )
+            .await?;
+            (is_member == Some(false)).then(|| format!("the login cannot give objects to {name:?}; restore as a member of that role, or as a superuser"))
+        }
+        _ => None,
+    })
+}
+
+/// Hosted servers have rules of their own for extensions, so only an attempt can tell.
+async fn is_forbidden(client: &Client, extension: &str) -> Result<bool, Error> {
+    let attempt = format!(
+        "BEGIN; CREATE EXTENSION \"{}\" CASCADE",
+        extension.replace('"', "\"\"")
+    );
+    let created = client.batch_execute(&attempt).await;
+    client.batch_execute("ROLLBACK").await?;
+    Ok(created.is_err_and(|error| error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE)))
+}

@@ -1,0 +1,143 @@
+//! Decides how much an object matters that a restored database lacks, and shows it.
+
+use serde::Serialize;
+
+use super::outline::{Object, POSITION, ROWS};
+
+/// The kind of a failure that belongs to no known object.
+pub(super) const STATEMENT: &str = "statement";
+
+/// The kind of what a server lacks outside the dump.
+const PREREQUISITE: &str = "prerequisite";
+
+const DATA: [&str; 8] = [
+    "table",
+    "table attach",
+    ROWS,
+    "sequence",
+    POSITION,
+    "blob",
+    "blob metadata",
+    STATEMENT,
+];
+
+/// How the kinds end without which a database takes wrong writes, refuses right ones, or shows hidden rows.
+const GUARDS: [&str; 8] = [
+    "unique index",
+    "constraint",
+    "trigger",
+    "policy",
+    "row security",
+    "rule",
+    "default",
+    PREREQUISITE,
+];
+
+/// Covenant's schemas and tables, without `covenant_`.
+const OWN: [&str; 13] = [
+    "agent",
+    "barrier",
+    "barrier_id",
+    "identity",
+    "inbox",
+    "inbox_horizon",
+    "key",
+    "ledger",
+    "mark",
+    "notifications",
+    "outbox",
+    "proof",
+    "session",
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Weight {
+    /// The site can serve without it.
+    Optional,
+    /// The site serves without it only if an operator accepts that.
+    Guard,
+    /// The site is not restored without it.
+    Required,
+}
+
+#[derive(Clone, Serialize)]
+pub(super) struct Missing {
+    pub(super) database: String,
+    pub(super) kind: String,
+    pub(super) name: String,
+    pub(super) weight: Weight,
+    pub(super) error: String,
+    statement: String,
+}
+
+impl Missing {
+    pub(super) fn new(database: &str, object: &Object, error: &str) -> Self {
+        let kind = &*object.kind;
+        let mut missing = Self {
+            database: database.into(),
+            kind: kind.into(),
+            name: object.name.clone(),
+            weight: Weight::Optional,
+            error: error.trim().into(),
+            statement: object.statement.trim().into(),
+        };
+        // Users add triggers, policies and grants of their own to Covenant's tables.
+        let is_structure = ["index", "constraint", "function", "default"]
+            .iter()
+            .any(|end| kind.ends_with(end));
+        if DATA.contains(&kind) || is_structure && missing.is_covenants() {
+            missing.weight = Weight::Required;
+        } else if GUARDS.iter().any(|end| kind.ends_with(end)) {
+            missing.weight = Weight::Guard;
+        }
+        missing
+    }
+
+    pub(super) fn prerequisite(database: &str, error: &str) -> Self {
+        Self::new(database, &Object::new(PREREQUISITE, "", ""), error)
+    }
+
+    pub(super) fn is_covenants(&self) -> bool {
+        // The name of an index of PostgreSQL lacks its table.
+        let table = self
+            .statement
+            .split_once(" ON ")
+            .filter(|_| self.kind == "unique index");
+        let table = table
+            .map_or(&*self.name, |(_, rest)| rest)
+            .split(' ')
+            .next()
+            .unwrap_or_default();
+        table
+            .split('.')
+            .filter_map(|name| name.strip_prefix("covenant_"))
+            .any(|name| OWN.contains(&name))
+    }
+
+    pub(super) fn title(&self) -> String {
+        let title = format!("{}: {} {}", self.database, self.kind, self.name);
+        title.trim_end().replace(char::is_control, " ")
+    }
+
+    /// As a comment and a statement, for the database's own client.
+    pub(super) fn text(&self) -> String {
+        let weight = match self.weight {
+            Weight::Optional => "optional",
+            Weight::Guard => "guard",
+            Weight::Required => "required",
+        };
+        commented(
+            &format!("MISSING ({weight}) in {}\n{}", self.title(), self.error),
+            &self.statement,
+        )
+    }
+}
+
+/// Text from a database must not send escape sequences to a terminal.
+pub(super) fn commented(comment: &str, statements: &str) -> String {
+    let text = format!("\n-- {}\n{statements}", comment.replace('\n', "\n-- "));
+    text.trim_end()
+        .replace(|one: char| one.is_control() && !"\n\t".contains(one), " ")
+        + "\n"
+}
