@@ -7,6 +7,7 @@ mod site_objects;
 mod site_refusals;
 mod sites;
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -159,4 +160,26 @@ fn query(databases: &Databases, [orders, stock]: [&str; 2]) -> Cmd {
         databases.both(),
     );
     command.args([format!("{ORDERS}={orders}"), format!("{STOCK}={stock}")])
+}
+
+/// A client program of the servers under test.
+fn real(name: &str) -> std::path::PathBuf {
+    let named = std::env::var_os(if name.starts_with("pg_") {
+        "PG_BINDIR"
+    } else {
+        "MYSQL_BINDIR"
+    });
+    named.map_or(name.into(), |named| {
+        Path::new(&named).with_file_name("bin").join(name)
+    })
+}
+
+/// Writes a program that passes `--version` on, and otherwise runs the script. `$REAL` is the real one.
+fn stand_in(directory: &Path, name: &str, script: &str) -> Result<()> {
+    let (path, real) = (directory.join(name), real(name));
+    std::fs::write(
+        &path,
+        format!("#!/bin/sh\nREAL={real:?}\n[ \"$1\" != --version ] || exec $REAL \"$1\"\n{script}\n"),
+    )?;
+    Ok(std::fs::set_permissions(path, PermissionsExt::from_mode(0o755))?)
 }

@@ -1,11 +1,9 @@
 //! A restore brings back what the databases' own programs bring back, and names the rest.
 
 use std::fs::File;
-use std::path::PathBuf;
 
 use covenant_tests::databases::Kind;
 
-use super::site_refusals::stand_in;
 use super::*;
 
 const LOADED: &str = "--loaded orders --loaded stock";
@@ -27,13 +25,12 @@ async fn empty_ones(site: &Databases, name: &str) -> Result<[Database; 2]> {
 
 /// Runs a program of the server as its superuser, and returns the output. `names` are those of PostgreSQL, MariaDB and MySQL.
 fn plain(database: &Database, names: [&str; 3], options: &str, input: Option<&Path>) -> Result<Vec<u8>> {
-    let (variable, name) = match database.kind {
-        Kind::Postgres => ("PG_BINDIR", names[0]),
-        Kind::Mariadb => ("MYSQL_BINDIR", names[1]),
-        Kind::Mysql => ("MYSQL_BINDIR", names[2]),
+    let name = match database.kind {
+        Kind::Postgres => names[0],
+        Kind::Mariadb => names[1],
+        Kind::Mysql => names[2],
     };
-    let directory = std::env::var_os(variable).map(|named| PathBuf::from(named).with_file_name("bin"));
-    let mut command = std::process::Command::new(directory.unwrap_or_default().join(name));
+    let mut command = std::process::Command::new(real(name));
     let (address, options) = (
         covenant_database::Database::new(&database.admin_url())?,
         Vec::from_iter(options.split_whitespace()),
@@ -92,8 +89,7 @@ async fn no_coordinator_starts(backup: &Path) -> Result<()> {
     launch.command()?.exits(6).await?.says(&["did not finish"])
 }
 
-#[tokio::test]
-async fn basic_every_kind_of_object_comes_back_as_with_the_plain_programs() -> Result<()> {
+async fn with_every_kind() -> Result<Databases> {
     let postgres = &[
         "max_locks_per_transaction=10",
         "max_connections=30",
@@ -112,6 +108,19 @@ async fn basic_every_kind_of_object_comes_back_as_with_the_plain_programs() -> R
     if site.stock.kind == Kind::Mariadb {
         site.stock.admin(include_str!("kinds/mariadb.sql")).await?;
     }
+    let tenant = |n| {
+        format!(
+        "CREATE TABLE tenant{n} (n int PRIMARY KEY) SELECT {n} AS n; CREATE VIEW of_tenant{n} AS SELECT n FROM tenant{n};
+        CREATE TRIGGER tenant{n} BEFORE INSERT ON tenant{n} FOR EACH ROW BEGIN END;"
+    )
+    };
+    site.stock.admin(&String::from_iter((0..30).map(tenant))).await?;
+    Ok(site)
+}
+
+#[tokio::test]
+async fn basic_every_kind_of_object_comes_back_as_with_the_plain_programs() -> Result<()> {
+    let site = with_every_kind().await?;
     let (path, file) = (site.directory().join("b"), site.directory().join("plain"));
     as_superuser(backup(&site, &path), site.both()).exits(0).await?;
     let (ours, theirs) = (

@@ -7,16 +7,6 @@ use covenant_tests::databases::{PASSWORD, start_pgbouncer};
 
 use super::*;
 
-/// Writes a program that passes `--version` on, and otherwise runs the script. `$REAL` is the real one.
-pub(super) fn stand_in(directory: &Path, name: &str, script: &str) -> Result<()> {
-    let path = directory.join(name);
-    std::fs::write(
-        &path,
-        format!("#!/bin/sh\nREAL={name}\n[ \"$1\" != --version ] || exec $REAL \"$1\"\n{script}\n"),
-    )?;
-    Ok(std::fs::set_permissions(path, PermissionsExt::from_mode(0o755))?)
-}
-
 #[tokio::test]
 async fn a_backup_that_would_lack_something_fails_and_leaves_nothing() -> Result<()> {
     let (site, programs, folder) = (bank(Setup::default()).await?, scratch()?, scratch()?);

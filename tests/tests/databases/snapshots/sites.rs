@@ -368,7 +368,7 @@ async fn basic_dump_programs_connect_as_the_url_says() -> Result<()> {
             .env("SSL_CERT_FILE", data.join("server.crt"))
             .env("HOME", home)
     };
-    super::site_refusals::stand_in(
+    stand_in(
         home,
         "pg_dump",
         r#"PGHOSTADDR=127.0.0.1 PGHOST=localhost exec $REAL "$@""#,
