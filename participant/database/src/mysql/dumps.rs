@@ -136,7 +136,7 @@ pub(crate) async fn unmet(connection: &mut Conn, need: &Need) -> Result<Option<S
                 .await?;
             (refuses == Some(true)).then(|| format!("with a binary log, the server refuses a function that is not declared DETERMINISTIC; {TRUST}"))
         }
-        Need::Extension(_) | Need::Tablespace(_) | Need::Owner(_) => None,
+        Need::Extension(_) | Need::Tablespace(_) | Need::Owner(_) | Need::ConstraintsEnabled => None,
     })
 }
 

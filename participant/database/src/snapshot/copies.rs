@@ -67,7 +67,10 @@ const DEFINITIONS: [&str; 4] = [
      FROM information_schema.events WHERE event_schema = DATABASE() AND execute_at IS NULL AND ends IS NULL",
 ];
 
-const TRIGGERS_AND_EVENTS: [&str; 2] = [
+const OBJECTS: [&str; 4] = [
+    "SELECT CASE table_type WHEN 'VIEW' THEN 'view' WHEN 'SEQUENCE' THEN 'sequence' ELSE 'table' END, table_name, '' \
+     FROM information_schema.tables WHERE table_schema = DATABASE()",
+    "SELECT LOWER(routine_type), routine_name, '' FROM information_schema.routines WHERE routine_schema = DATABASE()",
     "SELECT 'trigger', trigger_name, '' FROM information_schema.triggers WHERE event_object_schema = DATABASE()",
     "SELECT 'event', event_name, IF(status = 'ENABLED', 'enabled', '') FROM information_schema.events WHERE event_schema = DATABASE()",
 ];
@@ -220,14 +223,9 @@ impl Reader {
         self.mysql_values(&DEFINITIONS).await
     }
 
-    /// Lists the triggers and events of MySQL or MariaDB: the kind, the name, and `enabled` for an event that is.
-    pub async fn triggers_and_events(&mut self) -> Result<Vec<[String; 3]>, Error> {
-        Ok(self
-            .mysql_values(&TRIGGERS_AND_EVENTS)
-            .await?
-            .as_chunks()
-            .0
-            .to_vec())
+    /// Lists the objects of MySQL or MariaDB: the kind, the name, and `enabled` for an event that is.
+    pub async fn objects(&mut self) -> Result<Vec<[String; 3]>, Error> {
+        Ok(self.mysql_values(&OBJECTS).await?.as_chunks().0.to_vec())
     }
 
     /// Lists the grants on a schema of MySQL or MariaDB as statements. Only a login that may read `mysql` sees those of others.
@@ -266,17 +264,17 @@ impl Reader {
     /// Whether the database was loaded from the dump with this stamp. The original has the stamp too.
     ///
     /// In PostgreSQL, one transaction has loaded all marks, whereas an agent writes the stamp in one of its own. In MySQL and
-    /// MariaDB, the dump's [`signature`] has run. If it has none, the marks' table must be younger than the backup.
+    /// MariaDB, the dump's [`signature`] has run. If it has none, all tables must be younger than the backup.
     pub async fn is_copy(&mut self, stamp: i64, unsigned_at_ms: Option<u64>) -> Result<bool, Error> {
-        let table = match unsigned_at_ms {
-            None => format!("table_name = 'covenant_identity' AND table_comment = 'copy of {stamp}'"),
-            Some(at) => format!("table_name = 'covenant_mark' AND UNIX_TIMESTAMP(create_time) * 1000 > {at}"),
-        };
+        let or_younger = unsigned_at_ms
+            .map(|at| format!("OR UNIX_TIMESTAMP(MIN(create_time)) * 1000 > {at}"))
+            .unwrap_or_default();
         let postgres = format!(
             "SELECT 1 FROM covenant_agent.mark HAVING count(DISTINCT xmin::text) = 1 AND bool_or(bits = {stamp})"
         );
         let mysql = format!(
-            "SELECT 1 FROM covenant_mark, information_schema.tables WHERE bits = {stamp} AND table_schema = DATABASE() AND {table}"
+            "SELECT COUNT(*) FROM covenant_mark, information_schema.tables WHERE bits = {stamp} AND table_schema = DATABASE() \
+             HAVING MAX(table_comment = 'copy of {stamp}') {or_younger}"
         );
         Ok(!self.values([&postgres, &mysql]).await?.is_empty())
     }

@@ -18,6 +18,8 @@ pub enum Need {
     Tablespace(String),
     /// The login can give objects to this role of PostgreSQL.
     Owner(String),
+    /// The triggers of PostgreSQL's constraints are enabled, which no dump shows.
+    ConstraintsEnabled,
     /// This definer exists.
     Definer(Vec<String>),
     /// This definer can run its triggers.
@@ -95,6 +97,14 @@ async fn in_postgres(client: &Client, need: &Need) -> Result<Option<String>, Err
             )
             .await?;
             (is_member == Some(false)).then(|| format!("the login cannot give objects to {name:?}; restore as a member of that role, or as a superuser"))
+        }
+        Need::ConstraintsEnabled => {
+            let find = "SELECT string_agg(DISTINCT tgrelid::regclass::text, ', ') FROM pg_trigger \
+                WHERE tgisinternal AND tgconstraint <> 0 AND tgenabled = 'D'";
+            let tables: Option<String> = client.query_one(find, &[]).await?.get(0);
+            tables.map(|tables| {
+                format!("constraints of {tables} are disabled; run ALTER TABLE with ENABLE TRIGGER ALL")
+            })
         }
         _ => None,
     })

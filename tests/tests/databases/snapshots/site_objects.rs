@@ -179,16 +179,20 @@ async fn basic_every_kind_of_object_comes_back_as_with_the_plain_programs() -> R
 async fn damage_is_found(compare: Cmd, [orders, stock]: &[Database; 2]) -> Result<()> {
     let in_orders = r#"DELETE FROM day7; SELECT nextval('ticket'), lo_truncate(lo_open(min(oid), 131072), 1) FROM pg_largeobject_metadata;
         DROP POLICY own ON item; DROP INDEX lower_name; CREATE INDEX lower_name ON item (name); ALTER TABLE item DROP CONSTRAINT "Few";
-        ALTER TABLE covenant_agent.key DROP CONSTRAINT key_pkey; REFRESH MATERIALIZED VIEW counted WITH NO DATA"#;
+        ALTER TABLE covenant_agent.key DROP CONSTRAINT key_pkey; REFRESH MATERIALIZED VIEW counted WITH NO DATA;
+        ALTER TABLE line DISABLE TRIGGER ALL; ALTER TABLE special DROP note; ALTER VIEW by_key OWNER TO app"#;
     let in_stock = "DELETE FROM day WHERE n = 7; INSERT INTO line VALUES (1); DROP TRIGGER tidy; ALTER VIEW above AS SELECT 1 AS name;
-        ALTER TABLE item DROP KEY name, DROP KEY by_n; ALTER TABLE line DROP FOREIGN KEY of_item; UPDATE covenant_mark SET low_seq = 99";
+        ALTER TABLE item DROP KEY name, DROP KEY by_n, DROP old; ALTER TABLE line DROP FOREIGN KEY of_item; UPDATE covenant_mark SET low_seq = 99";
     tokio::try_join!(orders.admin(in_orders), stock.admin(in_stock))?;
     let expected = [
         "guard check constraint public.item Few",
         "guard constraint line of_item",
+        "guard owner of view public.by_key",
         "guard policy public.item own",
+        "guard prerequisite ",
         "guard sequence set public.ticket",
         "guard table data line",
+        "guard trigger public.line checked",
         "guard trigger tidy",
         "guard unique index item name",
         "guard unique index public.lower_name",
@@ -200,6 +204,8 @@ async fn damage_is_found(compare: Cmd, [orders, stock]: &[Database; 2]) -> Resul
         "required table data covenant_mark",
         "required table data day",
         "required table data public.day7",
+        "required table data public.special",
+        "required table item",
     ];
     assert_eq!(missing(&compare.json(6).await?)?, expected);
     Ok(())
@@ -364,10 +370,10 @@ async fn basic_a_dry_run_finds_what_the_server_lacks() -> Result<()> {
     let report = ordinary().arg("--accept-missing").json(8).await?;
     let expected = [
         "guard trigger tidy",
-        "optional function one",
+        "guard function one",
         "optional extension rare",
         "optional extension file_fdw",
-        "optional owner public.account",
+        "guard owner public.account",
         "optional storage public.account",
     ];
     let found = missing(&report)?.join(", ");
@@ -394,4 +400,46 @@ async fn basic_a_dry_run_finds_what_the_server_lacks() -> Result<()> {
             "FUNCTION `copy`.`one`",
         ],
     )
+}
+
+#[tokio::test]
+async fn basic_the_end_of_a_body_takes_no_table_with_it() -> Result<()> {
+    let site = bank(Setup::default()).await?;
+    site.stock
+        .admin("SET GLOBAL log_bin_trust_function_creators = 1")
+        .await?;
+    for statement in [
+        "CREATE TABLE note (n int); CREATE TRIGGER a BEFORE INSERT ON account FOR EACH ROW DO 1; DO 2",
+        "CREATE TRIGGER b BEFORE INSERT ON note FOR EACH ROW DO 3 -- why",
+        "CREATE EVENT c ON SCHEDULE AT '2037-01-01' DO DO 1 # why",
+        "CREATE PROCEDURE d() DO 1 -- why",
+        "CREATE PROCEDURE e() DO 1",
+    ] {
+        site.stock.run(statement).await?;
+    }
+    let path = site.directory().join("backup");
+    backup(&site, &path).exits(0).await?;
+    // This client does not see where the trigger of "note" ends.
+    let client = if site.stock.kind == Kind::Mysql {
+        "mysql"
+    } else {
+        "mariadb"
+    };
+    stand_in(
+        site.directory(),
+        client,
+        r#"sed '/DO 3/,/Dumping events/{s/;;$/?/; s/^DELIMITER.*/?/}' | $REAL "$@""#,
+    )?;
+    let command =
+        restore(&path, empty_ones(&site, "a").await?.each_ref()).env("MYSQL_BINDIR", site.directory());
+    command
+        .arg("--accept-missing")
+        .exits(6)
+        .await?
+        .says(&["table transfer: the client has skipped it"])?;
+    let new = empty_ones(&site, "b").await?;
+    restore(&path, new.each_ref()).json(0).await?.has("missing=[]")?;
+    new[1]
+        .run("SELECT * FROM transfer; DROP TRIGGER a; DROP TRIGGER b; DROP EVENT c; CALL d(); CALL e()")
+        .await
 }

@@ -75,6 +75,13 @@ impl Archive {
             }
             _ if line.contains(" OWNER TO ") && object.kind != "database" => {
                 self.outline.needs.insert(Need::Owner(self.owner.clone()));
+                if !object.kind.starts_with("blob") {
+                    let owner = Object::new("owner", &format!("of {} {}", object.kind, object.name), line);
+                    self.outline.objects.push(Object {
+                        state: self.owner.clone(),
+                        ..owner
+                    });
+                }
             }
             _ => {}
         }
@@ -111,7 +118,7 @@ impl Archive {
     pub(super) fn finish(self, database: &str) -> Outline {
         let (mut outline, mut original) = (self.outline, String::new());
         let new = format!(" DATABASE \"{}\" ", database.replace('"', "\"\""));
-        for mut object in std::mem::take(&mut outline.objects) {
+        for object in std::mem::take(&mut outline.objects) {
             let is_setting = object.kind == "database properties"
                 || matches!(&*object.kind, "acl" | "comment" | "security label")
                     && object.name.starts_with("DATABASE ");
@@ -137,15 +144,6 @@ impl Archive {
                     } else {
                         Vec::new()
                     };
-                    if kind == POSITION {
-                        object.state = object
-                            .statement
-                            .rsplit('\'')
-                            .next()
-                            .unwrap_or_default()
-                            .trim()
-                            .into();
-                    }
                     outline.objects.push(refined(object));
                     outline.objects.extend(checks);
                 }
@@ -179,13 +177,28 @@ fn checks(table: &Object) -> Vec<Object> {
     table.statement.lines().filter_map(check).collect()
 }
 
-/// Gives an object the kind that its statement shows.
+/// Adds to an object what its statement shows.
 fn refined(mut object: Object) -> Object {
-    if object.statement.starts_with("CREATE UNIQUE INDEX ") {
-        object.kind = "unique index".into();
-    } else if object.kind == ROWS {
-        // Without its rows, a COPY would swallow the statements after it.
-        object.statement.clear();
+    let statement = object.statement.trim();
+    match &*object.kind {
+        "index" if statement.starts_with("CREATE UNIQUE ") => object.kind = "unique index".into(),
+        "trigger" => object.state = statement.contains(" DISABLE TRIGGER ").to_string(),
+        POSITION => object.state = statement.rsplit('\'').next().unwrap_or_default().into(),
+        ROWS => {
+            let columns = statement
+                .trim_end_matches(") FROM stdin;")
+                .split_once(" (")
+                .unwrap_or_default()
+                .1;
+            // A new version may quote a name that has become a keyword.
+            object.columns = columns
+                .split_terminator(", ")
+                .map(|name| name.replace('"', ""))
+                .collect();
+            // Without its rows, a COPY would swallow the statements after it.
+            object.statement.clear();
+        }
+        _ => {}
     }
     object
 }

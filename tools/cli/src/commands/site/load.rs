@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{BufRead, BufReader, Read};
 
-use covenant_database::snapshot::Reader;
+use covenant_database::snapshot::{Reader, signature};
 use tokio::io::AsyncWriteExt;
 use tokio::process::ChildStdin;
 
 use super::archive::Messages;
 use super::manifest::unreadable;
 use super::missing::{Missing, STATEMENT};
-use super::outline::Object;
+use super::outline::{Object, POSITION, ROWS};
 use super::programs::{POSTGRES, Program, each_line};
 use super::script::Script;
 use super::target::Target;
@@ -93,10 +93,14 @@ async fn send(target: &Target<'_>, mut input: ChildStdin) -> Result<bool, Failur
                 .split_inclusive_mut(|byte| *byte == b'\n')
                 .for_each(|line| script.read(line));
         }
+        let read = sent..sent + piece.len() as u64;
+        for at in target.outline.breaks.iter().rev().filter(|at| read.contains(at)) {
+            piece.insert((at - sent) as usize, b'\n');
+        }
         if input.write_all(&piece).await.is_err() {
             return Ok(false);
         }
-        sent += piece.len();
+        sent = read.end;
         piece.clear();
         progress.show(&format!(
             "{} of {} MiB",
@@ -104,7 +108,9 @@ async fn send(target: &Target<'_>, mut input: ChildStdin) -> Result<bool, Failur
             target.dumped.stored.bytes >> 20
         ));
     }
-    Ok(true)
+    // The dumps of 0.1.4 have no signature.
+    Ok(target.dumped.server.product == POSTGRES
+        || input.write_all(signature(target.stamp).as_bytes()).await.is_ok())
 }
 
 /// Collects the errors of the client of MySQL or MariaDB.
@@ -136,33 +142,41 @@ impl Errors {
         };
     }
 
+    /// A client that misses the end of a statement sends many as one, and gets one error. So the server is asked what it has.
     async fn missing(mut self, target: &Target<'_>) -> Result<Vec<Missing>, Failure> {
-        let name = &target.dumped.name;
+        let (name, has_failed) = (&target.dumped.name, !self.by_line.is_empty());
         let mut reader = Reader::connect(name, target.database).await.map_err(failed)?;
-        let present = BTreeSet::from_iter(reader.triggers_and_events().await.map_err(failed)?);
+        let present = BTreeSet::from_iter(reader.objects().await.map_err(failed)?);
+        let is_signed = reader.is_copy(target.stamp, None).await;
         reader.close().await;
         let mut missing = Vec::new();
-        for object in &target.outline.objects {
+        for object in target.outline.objects.iter().filter(|one| !one.lines.is_empty()) {
+            let kind = &*object.kind;
+            let state = if kind == "event" { &object.state } else { "" };
+            let is_present = [&object.name, &object.name.to_lowercase()]
+                .iter()
+                .any(|name| present.contains(&[kind, name, state].map(String::from)));
             let errors = Vec::from_iter(self.by_line.extract_if(object.lines.clone(), |_, _| true));
-            let error = match errors.first() {
+            let error = match (kind, errors.first()) {
                 // MySQL's dump may end a body with a semicolon. The server then creates the object, and refuses the rest.
-                _ if present.contains(&[&object.kind, &object.name, &object.state].map(String::clone)) => {
-                    continue;
-                }
-                Some((_, error)) => error,
-                None if object.kind == "event" => {
+                ("trigger" | "event", _) | (_, None) if is_present => continue,
+                (_, Some((_, error))) => error,
+                ("event", None) => {
                     "its time has passed, so the server has dropped or disabled it; give it a new time if it is still to run"
                 }
-                None => continue,
+                _ if has_failed && ![ROWS, POSITION].contains(&kind) => {
+                    "the client has skipped it after an error"
+                }
+                _ => continue,
             };
             missing.push(Missing::new(name, object, error));
         }
-        let other = Object::new(STATEMENT, "", "");
-        missing.extend(
-            self.by_line
-                .values()
-                .map(|error| Missing::new(name, &other, error)),
-        );
+        let at_end = match is_signed {
+            Ok(is_signed) => (!is_signed).then(|| "the dump's last statement has not run".into()),
+            Err(error) => Some(error.to_string()),
+        };
+        let others = self.by_line.into_values().chain(at_end);
+        missing.extend(others.map(|error| Missing::new(name, &Object::new(STATEMENT, "", ""), &error)));
         Ok(missing)
     }
 }

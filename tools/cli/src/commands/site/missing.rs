@@ -22,13 +22,18 @@ const DATA: [&str; 8] = [
 ];
 
 /// How the kinds end without which a database takes wrong writes, refuses right ones, or shows hidden rows.
-const GUARDS: [&str; 8] = [
+const GUARDS: [&str; 13] = [
     "unique index",
     "constraint",
     "trigger",
     "policy",
     "row security",
     "rule",
+    "function",
+    "procedure",
+    "package",
+    "package body",
+    "owner",
     "default",
     PREREQUISITE,
 ];

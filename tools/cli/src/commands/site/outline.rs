@@ -20,6 +20,8 @@ pub(super) struct Outline {
     pub(super) needs: BTreeSet<Need>,
     /// The statements for the database's own settings and grants, which a load does not run.
     pub(super) settings: Vec<String>,
+    /// The offsets at which a load adds a line break. MySQL's program ends a body even in a line that has a comment.
+    pub(super) breaks: Vec<u64>,
 }
 
 #[derive(Default, Clone)]
@@ -28,8 +30,9 @@ pub(super) struct Object {
     pub(super) kind: String,
     pub(super) name: String,
     pub(super) statement: String,
-    /// Its lines in a dump of MySQL or MariaDB. A part of a table has none.
+    /// Its lines in a dump of MySQL or MariaDB, with the added breaks. A part of a table has none.
     pub(super) lines: Range<usize>,
+    pub(super) columns: BTreeSet<String>,
     /// The number of its rows.
     pub(super) size: usize,
     /// What a copy must have too. Statements are not compared, because versions and repairs change their text.
@@ -63,11 +66,24 @@ impl Outline {
             .iter()
             .map(|one| ((&one.kind, &one.name), one))
             .collect();
+        let mut others = copies.clone();
+        for object in &self.objects {
+            others.remove(&(&object.kind, &object.name));
+        }
+        // A server may store the names of tables in lower case.
+        let others: HashMap<_, _> = others
+            .into_values()
+            .map(|one| ((&one.kind, one.name.to_lowercase()), one))
+            .collect();
         let compare = |object: &Object| {
             let missing = |why: &str| Missing::new(database, object, why);
-            let Some(copy) = copies.get(&(&object.kind, &object.name)) else {
+            let renamed = || others.get(&(&object.kind, object.name.to_lowercase()));
+            let Some(copy) = copies.get(&(&object.kind, &object.name)).or_else(renamed) else {
                 return Some(missing("the database lacks it"));
             };
+            if let Some(column) = object.columns.difference(&copy.columns).next() {
+                return Some(missing(&format!("it lacks the column {column}")));
+            }
             let mut found = match (copy.size, object.size) {
                 (now, then) if now != then => {
                     missing(&format!("the database has {now}, and the dump {then}"))

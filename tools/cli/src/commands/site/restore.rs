@@ -78,7 +78,7 @@ impl SiteArgs {
                 "Repair what is listed as required, or drop and create the new databases and begin again"
             }
             Weight::Guard if !self.accept_missing => {
-                "Repair what is listed as a guard, or go on without it with --accept-missing"
+                "Repair what is listed as a guard, or go on without it with --accept-missing; delete no row until the restore has finished"
             }
             Weight::Guard | Weight::Optional => return None,
         };

@@ -24,7 +24,9 @@ pub(super) struct Script {
     /// The dumped database's name in lower case, if the new one has another.
     original: Option<String>,
     names: Names,
+    /// The lines and the bytes so far.
     number: usize,
+    bytes: u64,
     longest: usize,
     /// The first line and the text of the statement that has not ended yet.
     open: (usize, String),
@@ -117,6 +119,7 @@ impl Script {
     /// Takes a line with its end, and replaces each [`OLD_END`] of a row in it.
     pub(super) fn read(&mut self, line: &mut [u8]) {
         self.number += 1;
+        self.bytes += line.len() as u64;
         self.longest = self.longest.max(line.len() + HEAD_BYTES);
         if self.is_data && !line.starts_with(b"/*!40000 ALTER TABLE ") {
             return self.read_rows(line);
@@ -133,18 +136,31 @@ impl Script {
             if skip(line).is_empty() {
                 return;
             }
-            (self.open.0, self.is_data) = (self.number, false);
+            (self.open.0, self.is_data) = (self.line_in_load(), false);
         }
         self.open.1 += line;
         if line.ends_with(if self.is_compound { ";;\n" } else { ";\n" }) {
-            let statement = std::mem::take(&mut self.open.1);
+            let mut statement = std::mem::take(&mut self.open.1);
+            let end = [" */;;\n", " */ ;;\n", " ;;\n"]
+                .into_iter()
+                .find(|end| line.ends_with(end));
+            if let Some(end) = end.filter(|_| line.contains("--") || line.contains('#')) {
+                // A routine stands in no comment for versions, so the end of a comment is its own.
+                let end = if statement.starts_with("/*!") { end } else { ";;\n" };
+                self.outline.breaks.push(self.bytes - end.len() as u64);
+                statement.insert(statement.len() - end.len(), '\n');
+            }
             self.read_statement(&statement);
             self.last_statement = statement;
         }
     }
 
+    fn line_in_load(&self) -> usize {
+        self.number + self.outline.breaks.len()
+    }
+
     fn add(&mut self, object: Object) {
-        let lines = self.open.0..self.number + 1;
+        let lines = self.open.0..self.line_in_load() + 1;
         self.outline.objects.push(Object { lines, ..object });
     }
 
@@ -176,9 +192,12 @@ impl Script {
     }
 
     fn read_table(&mut self, table: Object) {
-        self.add(table.clone());
         let lines = table.statement.lines().filter_map(|line| line.strip_prefix("  "));
         let (columns, parts): (Vec<_>, Vec<_>) = lines.partition(|line| line.starts_with('`'));
+        self.add(Object {
+            columns: columns.iter().map(|column| name(column).0).collect(),
+            ..table.clone()
+        });
         let is_versioned = table
             .statement
             .lines()
@@ -288,11 +307,11 @@ impl Script {
 
     /// No row has a line break.
     fn read_rows(&mut self, line: &mut [u8]) {
-        let mut at = self.read_head(line).unwrap_or_default();
+        let (mut at, next_line) = (self.read_head(line).unwrap_or_default(), self.line_in_load() + 1);
         let Some(table) = self.outline.objects.last_mut() else {
             return;
         };
-        table.lines.end = self.number + 1;
+        table.lines.end = next_line;
         let (end, mut row, mut column, mut is_quoted) =
             (self.row_end.as_ref().map(|(at, _)| *at), 0, 0, false);
         while let Some(&byte) = line.get(at) {

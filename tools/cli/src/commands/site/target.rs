@@ -39,7 +39,7 @@ pub(super) struct Target<'a> {
     /// What the checks have found.
     pub(super) missing: Vec<Missing>,
     server: Server,
-    stamp: i64,
+    pub(super) stamp: i64,
     seed: u128,
 }
 
@@ -218,6 +218,7 @@ impl<'a> Target<'a> {
         self.missing.extend(self.outline.missing_in(&copy, name));
         copy.needs
             .retain(|need| matches!(need, Need::Definer(_) | Need::RunTriggers(_)));
+        copy.needs.insert(Need::ConstraintsEnabled);
         Ok(copy.needs)
     }
 
