@@ -34,6 +34,7 @@ mod joining;
 mod locked_out;
 mod lookups;
 mod mysql;
+mod need;
 mod other_logs;
 mod own;
 mod postgres;

@@ -6,7 +6,7 @@ use mysql_async::prelude::Queryable;
 use super::check::{TABLE_ACCESS_DENIED, names, quoted};
 use super::{code, rows};
 use crate::Error;
-use crate::snapshot::Need;
+use crate::need::Need;
 
 const DATABASE_ACCESS_DENIED: u16 = 1044;
 const PRIVILEGE_NEEDED: u16 = 1227;

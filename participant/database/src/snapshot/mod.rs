@@ -3,9 +3,9 @@
 //! Nothing that was opened during a hold is returned unless the coordinator has confirmed that the hold lasted.
 
 mod copies;
-mod needs;
 mod query;
 mod reader;
+mod unmet;
 
 use std::time::Duration;
 
@@ -13,10 +13,11 @@ use covenant_client::{Operators, UnixMillis};
 use covenant_proto::v1::{HoldCommitsRequest, Stamp};
 use futures_util::future::join_all;
 
+pub use crate::need::Need;
 pub use copies::{Contents, Server, adopt, analyze, signature};
-pub use needs::{Need, unmet};
 pub use query::{MAX_RESULT_BYTES, Rows};
 pub use reader::Reader;
+pub use unmet::unmet;
 
 /// How long the coordinator and the agents may be away, as during a takeover, or busy with other readers.
 const PATIENCE: Duration = Duration::from_secs(16);

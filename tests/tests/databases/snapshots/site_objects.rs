@@ -312,8 +312,7 @@ async fn a_load_that_loses_its_connection_after_the_rows_is_not_whole() -> Resul
     Ok(())
 }
 
-#[tokio::test]
-async fn basic_a_dry_run_finds_what_the_server_lacks() -> Result<()> {
+async fn with_prerequisites() -> Result<Databases> {
     let postgres = &["allow_in_place_tablespaces=on"];
     let mysql = &[
         "log_bin=binlog",
@@ -337,6 +336,12 @@ async fn basic_a_dry_run_finds_what_the_server_lacks() -> Result<()> {
         CREATE DEFINER = app EVENT tidy ON SCHEDULE AT '2037-01-01' DO DELETE FROM transfer;
         CREATE DEFINER = deployer TRIGGER tidy BEFORE INSERT ON transfer FOR EACH ROW SET NEW.name = TRIM(NEW.name)";
     tokio::try_join!(site.orders.admin(in_orders), site.stock.admin(in_stock))?;
+    Ok(site)
+}
+
+#[tokio::test]
+async fn basic_a_dry_run_finds_what_the_server_lacks() -> Result<()> {
+    let site = with_prerequisites().await?;
     let (path, new) = (site.directory().join("b"), empty_ones(&site, "copy").await?);
     as_superuser(backup(&site, &path), site.both()).exits(0).await?;
     site.orders.admin("ALTER TABLESPACE fast RENAME TO other").await?;

@@ -66,8 +66,10 @@ async fn a_backup_that_would_lack_something_fails_and_leaves_nothing() -> Result
     missing_rights_are_named(&site, &path).await?;
     a_pooler_is_refused(&site, &path).await?;
     assert_eq!(folder.path().read_dir()?.count(), 0);
+    a_refresh_and_a_new_table_do_no_harm(&site, &path, programs).await
+}
 
-    // Neither takes anything from the dump.
+async fn a_refresh_and_a_new_table_do_no_harm(site: &Databases, path: &Path, programs: &Path) -> Result<()> {
     site.orders
         .run("CREATE MATERIALIZED VIEW sales AS SELECT 1")
         .await?;
@@ -81,7 +83,8 @@ async fn a_backup_that_would_lack_something_fails_and_leaves_nothing() -> Result
         "mariadb-dump",
         r#"$REAL "$@" && mariadb $1 $2 $3 $4 $5 stock -e 'CREATE TABLE IF NOT EXISTS report (n int)'"#,
     )?;
-    with("PG_BINDIR")
+    backup(site, path)
+        .env("PG_BINDIR", programs)
         .env("MYSQL_BINDIR", programs)
         .exits(0)
         .await

@@ -1,8 +1,10 @@
-//! Decides how much an object matters that a restored database lacks, and shows it.
+//! Describes what a restored database lacks, and how much that matters.
+
+use std::collections::HashMap;
 
 use serde::Serialize;
 
-use super::outline::{Object, POSITION, ROWS};
+use super::outline::{Object, Outline, POSITION, ROWS};
 
 /// The kind of a failure that belongs to no known object.
 pub(super) const STATEMENT: &str = "statement";
@@ -103,7 +105,7 @@ impl Missing {
         Self::new(database, &Object::new(PREREQUISITE, "", ""), error)
     }
 
-    pub(super) fn is_covenants(&self) -> bool {
+    fn is_covenants(&self) -> bool {
         // The name of an index of PostgreSQL lacks its table.
         let table = self
             .statement
@@ -137,6 +139,45 @@ impl Missing {
             &self.statement,
         )
     }
+}
+
+/// What the dump of a copy lacks of the backup's.
+pub(super) fn compare(dump: &Outline, copy: &Outline, database: &str) -> Vec<Missing> {
+    let copies: HashMap<_, _> = copy
+        .objects
+        .iter()
+        .map(|one| ((&one.kind, &one.name), one))
+        .collect();
+    let mut others = copies.clone();
+    for object in &dump.objects {
+        others.remove(&(&object.kind, &object.name));
+    }
+    // A server may store the names of tables in lower case.
+    let others: HashMap<_, _> = others
+        .into_values()
+        .map(|one| ((&one.kind, one.name.to_lowercase()), one))
+        .collect();
+    let compare = |object: &Object| {
+        let missing = |why: &str| Missing::new(database, object, why);
+        let renamed = || others.get(&(&object.kind, object.name.to_lowercase()));
+        let Some(copy) = copies.get(&(&object.kind, &object.name)).or_else(renamed) else {
+            return Some(missing("the database lacks it"));
+        };
+        if let Some(column) = object.columns.difference(&copy.columns).next() {
+            return Some(missing(&format!("it lacks the column {column}")));
+        }
+        let mut found = match (copy.size, object.size) {
+            (now, then) if now != then => missing(&format!("the database has {now}, and the dump {then}")),
+            _ if copy.state != object.state => missing("it differs from the dump"),
+            _ => return None,
+        };
+        // Nothing is lost by an additional row or a used number.
+        if (copy.size > object.size || object.kind == POSITION) && !found.is_covenants() {
+            found.weight = Weight::Guard;
+        }
+        Some(found)
+    };
+    dump.objects.iter().filter_map(compare).collect()
 }
 
 /// Text from a database must not send escape sequences to a terminal.

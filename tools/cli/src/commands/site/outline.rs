@@ -1,11 +1,9 @@
-//! Describes what a dump has, in the same way for all servers, and compares two dumps.
+//! Describes what a dump has, in the same way for all servers.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use covenant_database::snapshot::Need;
-
-use super::missing::{Missing, Weight};
 
 /// The kind of a table's rows.
 pub(super) const ROWS: &str = "table data";
@@ -55,48 +53,5 @@ impl Object {
         if matches!(&*self.name, "covenant_agent.mark" | "covenant_mark") {
             self.state += &String::from_utf8_lossy(row);
         }
-    }
-}
-
-impl Outline {
-    /// What the dump of a copy lacks of this one.
-    pub(super) fn missing_in(&self, copy: &Self, database: &str) -> Vec<Missing> {
-        let copies: HashMap<_, _> = copy
-            .objects
-            .iter()
-            .map(|one| ((&one.kind, &one.name), one))
-            .collect();
-        let mut others = copies.clone();
-        for object in &self.objects {
-            others.remove(&(&object.kind, &object.name));
-        }
-        // A server may store the names of tables in lower case.
-        let others: HashMap<_, _> = others
-            .into_values()
-            .map(|one| ((&one.kind, one.name.to_lowercase()), one))
-            .collect();
-        let compare = |object: &Object| {
-            let missing = |why: &str| Missing::new(database, object, why);
-            let renamed = || others.get(&(&object.kind, object.name.to_lowercase()));
-            let Some(copy) = copies.get(&(&object.kind, &object.name)).or_else(renamed) else {
-                return Some(missing("the database lacks it"));
-            };
-            if let Some(column) = object.columns.difference(&copy.columns).next() {
-                return Some(missing(&format!("it lacks the column {column}")));
-            }
-            let mut found = match (copy.size, object.size) {
-                (now, then) if now != then => {
-                    missing(&format!("the database has {now}, and the dump {then}"))
-                }
-                _ if copy.state != object.state => missing("it differs from the dump"),
-                _ => return None,
-            };
-            // Nothing is lost by an additional row or a used number.
-            if (copy.size > object.size || object.kind == POSITION) && !found.is_covenants() {
-                found.weight = Weight::Guard;
-            }
-            Some(found)
-        };
-        self.objects.iter().filter_map(compare).collect()
     }
 }

@@ -11,7 +11,7 @@ use covenant_rules::{Floor, Lineage};
 
 use super::archive::Archive;
 use super::manifest::{Dumped, damaged, unreadable};
-use super::missing::Missing;
+use super::missing::{Missing, compare};
 use super::outline::{Object, Outline, ROWS};
 use super::programs::{Job, POSTGRES, Program, Running, connect, each_line, release};
 use super::script::Script;
@@ -215,7 +215,7 @@ impl<'a> Target<'a> {
                 .await?;
             copy
         };
-        self.missing.extend(self.outline.missing_in(&copy, name));
+        self.missing.extend(compare(&self.outline, &copy, name));
         copy.needs
             .retain(|need| matches!(need, Need::Definer(_) | Need::RunTriggers(_)));
         copy.needs.insert(Need::ConstraintsEnabled);
