@@ -259,7 +259,7 @@ async fn what_is_missing_decides_whether_the_site_may_serve() -> Result<()> {
     no_coordinator_starts(&path).await?;
     new[0].admin(&refused.stdout).await?;
     command().words(LOADED).json(0).await?.has("missing=[]")?;
-    serves(&path, &new).await?;
+    contains(&serves(&path, &new).await?, &["loaded before: orders, stock"])?;
 
     let (path, new) = restored_after("c", "ALTER TABLE account ADD CHECK (fragile(id) >= 0)").await?;
     for flags in ["", LOADED] {
@@ -274,16 +274,19 @@ async fn what_is_missing_decides_whether_the_site_may_serve() -> Result<()> {
     Ok(())
 }
 
-async fn serves(backup: &Path, databases: &[Database; 2]) -> Result<()> {
+/// Returns the audit log.
+async fn serves(backup: &Path, databases: &[Database; 2]) -> Result<String> {
     let launch = Launch::coordinator(&backup.with_extension("data"))?;
     let client = Client::with_link(launch.link()?);
-    let _coordinator = launch
+    let coordinator = launch
         .variable("COVENANT_DATABASES", urls(databases.each_ref()))
         .start()
         .await?;
     transfer(&library(&client, databases.each_ref())?, "after", 1).await?;
     assert_eq!(databases[0].number(SUM).await?, -1);
-    Ok(())
+    eventually(async || coordinator.exits(0, "status").await).await?;
+    coordinator.exits(0, "reconcile").await?;
+    Ok(coordinator.json(0, "audit list").await?.to_string())
 }
 
 #[tokio::test]
