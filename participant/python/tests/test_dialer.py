@@ -136,13 +136,30 @@ def test_a_search_on_a_programs_own_channels_names_the_owner_and_gives_them_back
     eventually(lambda: not held)
 
 
-def test_a_good_member_does_not_vouch_for_others_at_its_address(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("turns", ["revoked bank", "bank revoked"])
+def test_a_good_member_does_not_vouch_for_others_at_its_address(
+    site: Site, monkeypatch: pytest.MonkeyPatch, turns: str
+) -> None:
     monkeypatch.setattr("covenant_participant._search.SEARCH_S", SHORT_S)
     revoked = issue("coordinator/lost")
     site.change("access", b"revoked %x" % x509.load_pem_x509_certificate(revoked).serial_number)
-    others = [site.member(True, revoked), site.member(True, issue("participant/bank"))]
-    with pytest.raises(c.CallError):
-        site.client(site.member(False).port, *(one.port for one in others)).execute(T, timeout=SHORT_S)
+    certificates = {"revoked": revoked, "bank": issue("participant/bank")}
+    others = [site.member(True, certificates[one]) for one in turns.split()]
+    good = site.member(False)
+    # It never claims to be the owner, so it gets the request only after a search for one has ended.
+    good.play("Execute", COMMITTED)
+    client = site.client(good.port, *(one.port for one in others))
+
+    def commits() -> bool:
+        try:
+            return isinstance(client.execute(T), c.Committed)
+        except c.Refused as refusal:
+            # A search in which nobody has answered in time reports the next member's certificate.
+            assert refusal.reason in ("CERTIFICATE_REVOKED", "WRONG_ROLE")
+            return False
+
+    eventually(commits)
+    assert good.requests["Execute"]
     assert not any(one.requests for one in others)
 
 
