@@ -32,7 +32,7 @@ def issue(*identities: str) -> bytes:
     """A certificate for loopback. Without identities it is the authority's."""
     now, issuer = datetime.now(timezone.utc), x509.Name.from_rfc4514_string("CN=authority")
     subject = x509.Name.from_rfc4514_string("CN=peer") if identities else issuer
-    names = [x509.UniformResourceIdentifier(f"covenant://{one}") for one in identities]
+    names = [x509.DNSName("localhost"), *(x509.UniformResourceIdentifier(f"covenant://{one}") for one in identities)]
     return (
         x509.CertificateBuilder(issuer, subject, KEY.public_key(), x509.random_serial_number())
         .not_valid_before(now - timedelta(1))

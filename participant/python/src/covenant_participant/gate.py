@@ -14,12 +14,13 @@ import grpc
 from cryptography import x509
 
 from .admin import CALLER, SERVER_OPTIONS, refuse
-from .credentials import Credentials, Peer, SecurityError, is_issued_by, log
+from .credentials import Credentials, Peer, SecurityError, Snapshot, is_issued_by, log
 
 MAX_CALLS = 272
 """The maximum number of concurrent calls; further ones wait."""
 MAX_CONNECTION_AGE_MS = 60_000
 """After this time a TLS client must reconnect, so that its whole chain is checked again. Running calls may finish."""
+_QUIET_S = 0.1
 
 ROLES = {
     "/covenant.v1.ParticipantAdminService/ListBranches": "viewer operator",
@@ -69,7 +70,10 @@ class Gate(grpc.ServerInterceptor):
     def listen(self, address: str, *, for_tokens: bool = False) -> int:
         """Binds HOST:PORT and returns the port. It demands a client certificate, or with `for_tokens` asks for none."""
         if self._has_tls:
-            tls = grpc.dynamic_ssl_server_credentials(self._certificates(), self._certificates, not for_tokens)
+            certificates = _PortCertificates(self._trusted_files)
+            # grpcio documents that the callback may return None, but its type stubs do not allow that.
+            callback: Any = certificates.before_handshake
+            tls = grpc.dynamic_ssl_server_credentials(certificates.load(), callback, not for_tokens)
             return self.server.add_secure_port(address, tls)
         if self._insecure:
             log.warning("--insecure: %s speaks only clear text, and whoever reaches it may do everything", address)
@@ -95,11 +99,10 @@ class Gate(grpc.ServerInterceptor):
         kind = grpc.stream_stream_rpc_method_handler if handler.response_streaming else grpc.stream_unary_rpc_method_handler
         return kind(checked, handler.request_deserializer, handler.response_serializer)
 
-    def _certificates(self) -> grpc.ServerCertificateConfiguration:
-        """Called by grpcio before each handshake."""
+    def _trusted_files(self) -> Snapshot:
         files = self._credentials.current
         self._ever_trusted = self._ever_trusted | files.authorities
-        return grpc.ssl_server_certificate_configuration([(files.key, files.chain)], files.ca)
+        return files
 
     def _admit(self, method: str, context: grpc.ServicerContext) -> None:
         try:
@@ -132,6 +135,35 @@ class Gate(grpc.ServerInterceptor):
         if is_issued_by(certificate, removed) and not is_issued_by(certificate, files.authorities):
             raise SecurityError("UNKNOWN_AUTHORITY", "the certificate's authority was removed; run `covenant pki renew`")
         return files.identify(certificate)
+
+
+class _PortCertificates:
+    """Gives grpcio the certificates of one port, and replaces them only when that is needed.
+
+    A replacement frees grpcio's old TLS context without regard to a handshake that is just beginning in another thread,
+    and that crashes the process.
+    """
+
+    def __init__(self, current: Callable[[], Snapshot]) -> None:
+        self._current = current
+        self._loaded: Snapshot | None = None
+        self._expires_at = self._quiet_at = 0.0
+
+    def load(self) -> grpc.ServerCertificateConfiguration:
+        self._loaded = files = self._current()
+        # A client that resumes a TLS session skips the check of its chain. A new context resumes no earlier session.
+        self._expires_at = time.monotonic() + MAX_CONNECTION_AGE_MS / 1000
+        return grpc.ssl_server_certificate_configuration([(files.key, files.chain)], files.ca)
+
+    def before_handshake(self) -> grpc.ServerCertificateConfiguration | None:
+        """grpcio calls this under the port's lock, so no other handshake begins meanwhile. None keeps the context."""
+        replacement = None
+        if self._current() is not self._loaded or time.monotonic() > self._expires_at:
+            # The previous handshake needs microseconds to take its context, but grpcio does not tell when it has.
+            time.sleep(max(0.0, self._quiet_at - time.monotonic()))
+            replacement = self.load()
+        self._quiet_at = time.monotonic() + _QUIET_S
+        return replacement
 
 
 def _is_loopback(address: str) -> bool:
