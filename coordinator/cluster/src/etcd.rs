@@ -137,6 +137,11 @@ impl Etcd {
         said.contains("permission denied").then_some(false)
     }
 
+    /// The members' addresses, in the order of [`Etcd::sizes`].
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = &http::Uri> {
+        self.members.iter().map(|member| &member.uri)
+    }
+
     /// The size of each member's database. Each member has its own file, and the fullest stops the whole cluster.
     pub(crate) async fn sizes(&self) -> Vec<Result<Size, Status>> {
         let calls = self.members.iter().map(|member| {

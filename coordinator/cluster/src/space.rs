@@ -52,6 +52,13 @@ impl Space {
         }
     }
 
+    pub(crate) fn fullest(all: impl IntoIterator<Item = Self>) -> Self {
+        let fullest = all
+            .into_iter()
+            .max_by_key(|one| (one.is_full(), one.percent(one.bytes), one.bytes));
+        fullest.unwrap_or_default()
+    }
+
     pub(crate) fn percent(&self, bytes: u64) -> u64 {
         bytes
             .saturating_mul(100)

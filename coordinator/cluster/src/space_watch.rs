@@ -37,11 +37,10 @@ pub(crate) async fn run(member: Weak<Member>) {
                 .is_err_and(|status| status.code() == tonic::Code::PermissionDenied)
         };
         let spaces = sizes.iter().flatten().map(|size| Space::of(size, settings));
-        let fullest = spaces.max_by_key(|one| (one.is_full(), one.percent(one.bytes), one.bytes));
         // Forget sizes that can no longer be read, or an old one could refuse work for ever.
         let space = Space {
             is_compaction_denied,
-            ..fullest.unwrap_or_default()
+            ..Space::fullest(spaces)
         };
         if !has_warned && let Some(why) = warning(&space, settings, sizes.iter().all(is_denied)) {
             has_warned = true;
@@ -60,7 +59,7 @@ pub(crate) async fn run(member: Weak<Member>) {
 }
 
 /// What is unwise about the setup, although nothing is wrong yet.
-fn warning(space: &Space, settings: &Settings, is_size_denied: bool) -> Option<String> {
+pub(crate) fn warning(space: &Space, settings: &Settings, is_size_denied: bool) -> Option<String> {
     if is_size_denied {
         let why = "this release of etcd reports its size only to the role root, so there is no warning \
              before it is full; upgrade etcd to its latest patch release, or watch its own metrics";

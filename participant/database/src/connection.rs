@@ -7,6 +7,7 @@ use std::time::Duration;
 use covenant_agent::xa::XaId;
 use covenant_rules::{Decision, Lineage};
 use mysql_async::prelude::Queryable;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::prepared::Prepared;
 use crate::reads::{Listed, Proofs};
@@ -50,6 +51,24 @@ impl Database {
             reports_waits: true,
             neighbours: Vec::new(),
         })
+    }
+
+    /// As [`Database::new`], with the password in the first line of a file, which is read again for each connection.
+    ///
+    /// # Errors
+    /// [`Error::Address`], also if the file cannot be read.
+    pub fn with_password_file(url: &str, path: &str) -> Result<Self, Error> {
+        let name = if url.starts_with("postgres") {
+            "password_file"
+        } else {
+            "password-file"
+        };
+        let (url, path) = (
+            url.trim_end_matches(['?', '&']),
+            utf8_percent_encode(path, NON_ALPHANUMERIC),
+        );
+        let separator = if url.contains('?') { '&' } else { '?' };
+        Self::new(&format!("{url}{separator}{name}={path}"))
     }
 
     /// Names the logs of other coordinators that use this database, so that they are not taken for lost ones.

@@ -98,7 +98,7 @@ impl Connector {
     pub fn libpq_variables(&self) -> Vec<(String, String)> {
         let mut config = self.0.all[self.0.last_good.load(Ordering::Relaxed)].clone();
         let own = &self.0.tls.0;
-        crate::password::fill_in(&mut config, own.get("passfile"));
+        own.fill_in_password(&mut config);
         let host = |host: &Host| match host {
             Host::Tcp(name) => name.clone(),
             Host::Unix(path) => path.display().to_string(),

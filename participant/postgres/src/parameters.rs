@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use covenant_net::Secret;
 use tokio_postgres::Config;
 
-use crate::{Error, address};
+use crate::{Error, address, password};
 
 /// The variables that libpq reads for settings which the address lacks, unless they change nothing here.
 const VARIABLES: &str = "channel_binding=PGCHANNELBINDING dbname=PGDATABASE gssencmode=PGGSSENCMODE host=PGHOST \
@@ -16,7 +17,18 @@ const VARIABLES: &str = "channel_binding=PGCHANNELBINDING dbname=PGDATABASE gsse
     user=PGUSER";
 
 /// The settings that this crate carries out, and not the driver.
-const OWN: [&str; 6] = ["passfile", "sslmode", "sslrootcert", "sslcert", "sslkey", DURABLE];
+const OWN: [&str; 7] = [
+    "passfile",
+    "sslmode",
+    "sslrootcert",
+    "sslcert",
+    "sslkey",
+    DURABLE,
+    PASSWORD_FILE,
+];
+
+/// Covenant's own parameter. It names a file with nothing but the password, as secret stores write it.
+const PASSWORD_FILE: &str = "password_file";
 
 /// Covenant's own parameter. It declares that the storage keeps commits by other means than the server's fsync.
 const DURABLE: &str = "durable_storage";
@@ -44,8 +56,8 @@ const WITHOUT_EFFECT: [(&str, &str); 14] = [
     ("target_session_attrs", "any primary read-write"),
 ];
 
-/// The values of [`OWN`].
-pub(crate) struct Parameters(BTreeMap<String, String>);
+/// The values of [`OWN`], and the password in [`PASSWORD_FILE`].
+pub(crate) struct Parameters(BTreeMap<String, String>, Option<Secret<String>>);
 
 impl Parameters {
     /// Also returns the other settings, for the driver.
@@ -98,7 +110,22 @@ impl Parameters {
         if let (None, Ok(user)) = (config.get_user(), whoami::username()) {
             config.user(user);
         }
-        Ok((Self(own), config))
+        let password = own
+            .get(PASSWORD_FILE)
+            .map(|path| Secret::from_first_line(path.as_ref()));
+        let password = password
+            .transpose()
+            .map_err(|why| unsupported(PASSWORD_FILE, &format!("names {why}")))?;
+        Ok((Self(own, password), config))
+    }
+
+    /// Puts the password into `config`, and returns advice to show if the server refuses the login.
+    pub(crate) fn fill_in_password(&self, config: &mut Config) -> String {
+        let Some((path, password)) = self.get(PASSWORD_FILE).zip(self.1.as_ref()) else {
+            return password::fill_in(config, self.get("passfile"));
+        };
+        config.password(&*password.current());
+        format!("correct the password in {path}; it is read again for every connection")
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&str> {

@@ -14,7 +14,7 @@ use tokio_postgres::{AsyncMessage, Config, NoTls, Socket};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::parameters::Parameters;
-use crate::{Connection, Error, password, rights};
+use crate::{Connection, Error, rights};
 
 const MODES: [&str; 6] = [
     "disable",
@@ -95,7 +95,7 @@ impl Tls {
 
     /// Logs in at one host. The files are read each time.
     pub(crate) async fn log_in(&self, mut config: Config) -> Result<Connection, Error> {
-        let advice = password::fill_in(&mut config, self.0.get("passfile"));
+        let advice = self.0.fill_in_password(&mut config);
         if let ([], &[ip]) = (config.get_hosts(), config.get_hostaddrs()) {
             // The driver starts no handshake without a name.
             config.host(ip.to_string());

@@ -127,6 +127,27 @@ pub fn prepare(path: &Path, role: &str) -> Result<Directory, Error> {
     })
 }
 
+/// Checks a directory as [`prepare`] would, but changes nothing, so a server may be running there.
+///
+/// # Errors
+/// Any directory error of [`Error`], except that the directory is in use.
+pub fn check_directory(path: &Path, role: &str) -> Result<(), Error> {
+    if FileSystem::of(path) == FileSystem::Memory {
+        return Err(Error::NotOnDisk { path: path.into() });
+    }
+    let whole = Path::new(".").join(path);
+    let nearest = whole.ancestors().find(|one| one.exists()).unwrap_or(&whole);
+    if !nearest.is_dir() {
+        return Err(Error::NotADirectory { path: path.into() });
+    }
+    if nearest == whole {
+        require_ours(path)?;
+        read_format(path, role)?;
+    }
+    rustix::fs::access(nearest, rustix::fs::Access::WRITE_OK)
+        .map_err(|why| Error::io("write to", nearest)(why.into()))
+}
+
 /// Like `prepare`, for a copy that is only read and so need not be on a disk.
 ///
 /// # Errors

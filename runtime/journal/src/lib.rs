@@ -63,7 +63,7 @@ pub use checkpoint::{ArchiveUpdates, Checkpoint, FeedUpdate};
 pub use covenant_histogram::{BUCKETS, Histogram};
 #[allow(deprecated)]
 pub use deprecated::{SPREAD_PLACES, Spread, Spreads};
-pub use directory::{Directory, StartReport, prepare, set_role};
+pub use directory::{Directory, StartReport, check_directory, prepare, set_role};
 pub use end_mark::LostTail;
 pub use envelope::{Damaged, Envelope, Force, Head, HeadRef, Records, XID_BYTES, XidBytes, decode};
 pub use error::Error;

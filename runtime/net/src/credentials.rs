@@ -232,6 +232,21 @@ impl Credentials {
             .filter(|code| !["UNKNOWN_AUTHORITY", unsupported::CODE].contains(code))
     }
 
+    /// Why a client with the same files would refuse this process as the server at this URL.
+    #[must_use]
+    pub fn denial_at(&self, url: Option<&str>) -> Option<Denied> {
+        let (trust, url) = (self.trust(), url.and_then(|url| url.parse::<http::Uri>().ok()));
+        let host = url
+            .as_ref()
+            .and_then(|url| url.host()?.trim_matches(['[', ']']).to_owned().try_into().ok());
+        let Some(host) = host else {
+            return trust.denial_as_server();
+        };
+        trust
+            .verify(&trust.own.as_ref()?.chain, Some(&Wanted { host, role: None }))
+            .err()
+    }
+
     pub(crate) fn authorization(&self) -> Option<AsciiMetadataValue> {
         self.token.clone().or_else(|| self.trust().token.clone())
     }

@@ -78,6 +78,18 @@ impl<T> Secret<T> {
     }
 }
 
+impl Secret<String> {
+    /// Reads a password from the first line of a file.
+    ///
+    /// # Errors
+    /// As [`Secret::from_file`].
+    pub fn from_first_line(path: &Path) -> Result<Self, String> {
+        Self::from_file(path, |text| {
+            Ok(text.lines().next().unwrap_or_default().to_owned())
+        })
+    }
+}
+
 /// Whether a name has a longer run of letters and digits than words have, with a digit or a capital in it.
 fn looks_random(name: &str) -> bool {
     let mut runs = name.split(|c: char| !c.is_ascii_alphanumeric());

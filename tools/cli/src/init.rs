@@ -7,8 +7,20 @@ use std::path::{Path, PathBuf};
 
 use crate::exit::Failure;
 
-/// The flags that allow or forbid a new store.
-#[derive(clap::Args, Clone, Copy)]
+/// The key `init`: when a server may create a store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Init {
+    /// In a directory that was clearly named, and never on etcd.
+    Auto,
+    /// In such a directory or on etcd, if none of the coordinator's databases has worked with a log.
+    Once,
+    Always,
+    Never,
+}
+
+// The flags that allow or forbid a new store.
+#[derive(clap::Args, Clone, Copy, Default)]
 pub(crate) struct InitArgs {
     /// Create a store if there is none, even in the default directory or in one whose name looks like a mistake. An
     /// existing store is opened, never replaced. A coordinator with --log needs this flag once, to create the log on
@@ -22,6 +34,20 @@ pub(crate) struct InitArgs {
 }
 
 impl InitArgs {
+    pub(crate) fn given(self) -> Option<Init> {
+        self.init
+            .then_some(Init::Always)
+            .or(self.no_init.then_some(Init::Never))
+    }
+}
+
+/// Whether a directory has no store. Any other error is for the journal to explain.
+pub(crate) fn lacks_store(directory: &Path) -> bool {
+    let format = directory.join("format").metadata();
+    format.is_err_and(|error| error.kind() == ErrorKind::NotFound)
+}
+
+impl Init {
     /// Returns the absolute path if a server may start on the directory. `is_named` is false if the path is only the
     /// default.
     pub(crate) fn check(self, directory: &Path, is_named: bool) -> Result<PathBuf, Failure> {
@@ -32,12 +58,7 @@ impl InitArgs {
             ))
         })?;
         let (given, data_dir) = (directory.to_string_lossy(), path.display());
-        // Any other error is for the journal to explain.
-        if !path
-            .join("format")
-            .metadata()
-            .is_err_and(|error| error.kind() == ErrorKind::NotFound)
-        {
+        if !lacks_store(&path) {
             tracing::info!(%data_dir, "opening the store");
             return Ok(path);
         }
@@ -48,11 +69,11 @@ impl InitArgs {
                 "the data directory is a URL or a connection string; {way}"
             )));
         }
-        let why = if self.no_init {
-            "--no-init forbids a new one; mount its volume, or correct --data-dir"
-        } else if !self.init && !is_named {
+        let why = if self == Self::Never {
+            "--no-init (or init = \"never\") forbids a new one; mount its volume, or correct --data-dir"
+        } else if self != Self::Always && !is_named {
             "no other directory was named; give --data-dir DIR, or --init to create a new store there"
-        } else if !self.init && given.starts_with(['~', '$', '%', '"', '\'', ' ']) {
+        } else if self != Self::Always && given.starts_with(['~', '$', '%', '"', '\'', ' ']) {
             "the name begins with a quote, a space or an unexpanded variable; correct it, or give --init"
         } else {
             tracing::info!(%data_dir, "no store is here yet");

@@ -11,12 +11,13 @@ use tracing_subscriber::EnvFilter;
 
 use crate::exit::Failure;
 
-const FILTER_VARIABLE: &str = "COVENANT_LOG";
+pub(crate) const FILTER_VARIABLE: &str = "COVENANT_LOG";
 
-const DEFAULT_FILTER: &str = "info";
+pub(crate) const DEFAULT_FILTER: &str = "info";
 
 /// How the log is written.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum LogFormat {
     /// Lines for people.
     #[default]
@@ -28,35 +29,37 @@ pub(crate) enum LogFormat {
 /// Options of the log.
 #[derive(Args, Clone, Copy)]
 pub(crate) struct LogArgs {
-    /// The format of the log on stderr. COVENANT_LOG sets the level: error, warn, info (the default), debug, or
+    /// The format of the log on stderr; text by default. COVENANT_LOG sets the level: error, warn, info (the default), debug, or
     /// MODULE=LEVEL,...
-    #[arg(
-        long,
-        value_name = "FORMAT",
-        value_enum,
-        default_value_t,
-        env = "COVENANT_LOG_FORMAT"
-    )]
-    log_format: LogFormat,
+    #[arg(long, value_name = "FORMAT", value_enum, env = "COVENANT_LOG_FORMAT")]
+    log_format: Option<LogFormat>,
+}
+
+/// Reads the variable or, without it, the key `log_level`.
+pub(crate) fn filter(level: &str) -> Result<EnvFilter, Failure> {
+    let (name, text) = match std::env::var(FILTER_VARIABLE) {
+        Ok(text) => (FILTER_VARIABLE, text),
+        Err(_) => ("log_level", level.to_owned()),
+    };
+    EnvFilter::try_new(&text).map_err(|error| {
+        let way = "give error, warn, info, debug, or MODULE=LEVEL,...";
+        Failure::usage("CONFIG", format!("{name} is '{text}': {error}; {way}"))
+    })
 }
 
 impl LogArgs {
     pub(crate) fn start(self) -> Result<(), Failure> {
-        let filter = match std::env::var(FILTER_VARIABLE) {
-            Ok(filter) => EnvFilter::try_new(&filter).map_err(|error| {
-                let way = "give error, warn, info, debug, or MODULE=LEVEL,...";
-                Failure::usage(
-                    "CONFIG",
-                    format!("{FILTER_VARIABLE} is '{filter}': {error}; {way}"),
-                )
-            })?,
-            Err(_) => EnvFilter::new(DEFAULT_FILTER),
-        };
+        self.start_over(LogFormat::Text, DEFAULT_FILTER)
+    }
+
+    /// The flag and the variables override this format and this level.
+    pub(crate) fn start_over(self, format: LogFormat, level: &str) -> Result<(), Failure> {
+        let filter = filter(level)?;
         let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
         let subscriber = tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_writer(|| MaskedStderr);
-        let started = match self.log_format {
+        let started = match self.log_format.unwrap_or(format) {
             LogFormat::Text => subscriber.with_ansi(colours).try_init(),
             LogFormat::Json => subscriber.json().flatten_event(true).try_init(),
         };

@@ -261,6 +261,16 @@ impl Member {
     }
 }
 
+impl About {
+    /// The URL at which clients and the other members reach this one.
+    ///
+    /// # Errors
+    /// [`Error::Settings`], if `etcd.advertise` is wrong or missing.
+    pub fn address(&self, settings: &Settings) -> Result<String, Error> {
+        address(settings, self)
+    }
+}
+
 fn address(settings: &Settings, about: &About) -> Result<String, Error> {
     let scheme = about.credentials.certificate().map_or("http", |_| "https");
     let way = format!(

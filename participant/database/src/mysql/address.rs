@@ -77,11 +77,8 @@ impl Address {
             )));
         }
         let password = match given.get("password-file") {
-            Some(path) => {
-                let first_line = |text: &str| Ok(text.lines().next().unwrap_or_default().to_owned());
-                Secret::from_file(Path::new(path), first_line)
-                    .map_err(|why| unusable(format!("password-file names {why}")))?
-            }
+            Some(path) => Secret::from_first_line(Path::new(path))
+                .map_err(|why| unusable(format!("password-file names {why}")))?,
             None => Secret::fixed(decode(url.password().unwrap_or_default())),
         };
         let (tls, allows_clear_text) = tls(&given)?;

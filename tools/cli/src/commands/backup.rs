@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::backup_file::{NewFile, Summary};
-use super::database::Databases;
+use super::database::FileArgs;
 use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
 use crate::holds::HoldArgs;
@@ -58,6 +58,8 @@ pub(crate) struct Args {
     #[arg(long = "database", value_name = "NAME=URL", requires = "site")]
     databases: Vec<String>,
     #[command(flatten)]
+    file: FileArgs,
+    #[command(flatten)]
     hold: HoldArgs,
     #[command(flatten)]
     output: Output,
@@ -67,7 +69,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if args.site {
         let (holder, databases) = (
             args.hold.holder(&args.endpoint, "backup --site")?,
-            Databases::named(&args.databases)?,
+            args.file.databases(&args.databases)?.0,
         );
         return super::site::back_up(
             &args.to,

@@ -25,7 +25,7 @@ use tonic::transport::Server;
 
 use self::monitor::{LedgerMonitor, Store};
 use crate::exit::{Exit, Failure};
-use crate::init::InitArgs;
+use crate::init::{Init, InitArgs};
 use crate::logging::LogArgs;
 use crate::servers;
 use crate::stop::{Stop, StopArgs};
@@ -164,7 +164,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let gate = args.insecure.gate(&[Some(args.listen), args.metrics_listen])?;
     let (url, directory) = (args.postgres.clone().unwrap_or_default(), args.data_dir.clone());
     let monitor = match &directory {
-        Some(directory) => LedgerMonitor::of_directory(&args.init.check(directory, true)?),
+        Some(directory) => {
+            LedgerMonitor::of_directory(&args.init.given().unwrap_or(Init::Auto).check(directory, true)?)
+        }
         None => LedgerMonitor::of_database(&url),
     };
     let stop = args.stop.start()?;

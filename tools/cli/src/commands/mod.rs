@@ -18,6 +18,7 @@ pub(crate) mod effects;
 pub(crate) mod entries;
 pub(crate) mod event;
 pub(crate) mod explain;
+mod first_start;
 pub(crate) mod heuristic;
 pub(crate) mod in_doubt;
 pub(crate) mod ledger;
@@ -138,7 +139,7 @@ pub(crate) enum Command {
     Effects(effects::Args),
     /// Show the open reservations of a ledger.
     Reservations(reservations::Args),
-    /// Show the coordinator's configuration.
+    /// Show the coordinator's configuration, or check it before a start.
     #[command(subcommand, arg_required_else_help = true)]
     Config(config::Verb),
     /// Issue, renew and revoke certificates and tokens with a small private authority.
@@ -226,7 +227,7 @@ pub(crate) async fn run(command: Command, output: Output) -> Exit {
         Command::Entries(args) => entries::run(args).await,
         Command::Effects(args) => effects::run(args).await,
         Command::Reservations(args) => reservations::run(args).await,
-        Command::Config(verb) => config::run(verb),
+        Command::Config(verb) => config::run(verb).await,
         Command::Pki(args) => pki::run(&args),
         Command::Completion(args) => completion::run(args, Cli::command()),
         Command::Demo(args) => demo::run(args).await,

@@ -9,8 +9,9 @@ use covenant_page::Site;
 
 use crate::exit::{Exit, Failure};
 use crate::logging::LogArgs;
-use crate::parse::{self, NamedUrl};
+use crate::parse::NamedUrl;
 use crate::servers;
+use crate::settings::{Page, participant, refused};
 use crate::stop::StopArgs;
 
 #[derive(clap::Args)]
@@ -56,11 +57,6 @@ pub(crate) struct Args {
     stop: StopArgs,
 }
 
-/// The page shows addresses in its messages, so they must hold no password.
-fn participant(text: &str) -> Result<NamedUrl, String> {
-    parse::named_url(&mask(text))
-}
-
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     args.log.start()?;
     let stop = args.stop.start()?;
@@ -79,68 +75,49 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-// The options of `covenant serve`.
-#[derive(clap::Args)]
-pub(crate) struct BesideArgs {
-    /// Also serve the operators' web page here, such as 127.0.0.1:7480.
-    #[arg(long, value_name = "ADDRESS", value_parser = crate::parse::listen_address)]
-    page: Option<SocketAddr>,
-    /// A participant's own address, which the page needs to decide branches manually and to show balances. Give it
-    /// for every ledger.
-    #[arg(long, value_name = "NAME=URL", requires = "page", value_parser = participant)]
-    page_participant: Vec<NamedUrl>,
-    /// A host name under which people open the page without TLS; may be repeated.
-    #[arg(long, value_name = "NAME", requires = "page", value_delimiter = ',')]
-    page_host: Vec<String>,
-    /// The database of `covenant notify`, so that the page can resend and settle notifications: an SQLite file or a
-    /// postgresql:// URL.
-    #[arg(long, value_name = "DATABASE", requires = "page")]
-    page_notifications: Option<String>,
-}
-
-impl BesideArgs {
-    /// Starts the page, if one is wanted, as a client of the coordinator at `grpc`. Returns its URL.
-    pub(crate) async fn start(
-        self,
-        grpc: &tokio::net::TcpListener,
-        gate: &Gate,
-    ) -> Result<Option<String>, Failure> {
-        let Some(listen) = self.page else { return Ok(None) };
-        let mut own = grpc
-            .local_addr()
-            .map_err(|error| Failure::internal("LISTEN", error.to_string()))?;
-        if own.ip().is_unspecified() {
-            own.set_ip(if own.is_ipv4() {
-                Ipv4Addr::LOCALHOST.into()
-            } else {
-                Ipv6Addr::LOCALHOST.into()
-            });
-        }
-        let credentials = gate.credentials().clone();
-        let server = match credentials.certificate().map(|certificate| certificate.hosts) {
-            None => format!("http://{own}"),
-            Some(hosts) if hosts.contains(&own.ip().to_string()) => format!("https://{own}"),
-            // The page checks the certificate like any client, so it must dial a name in it.
-            Some(hosts) => {
-                let is_name = |host: &&String| {
-                    !host.contains(['*', ':']) && !["localhost", "127.0.0.1"].contains(&host.as_str())
-                };
-                format!(
-                    "https://{}:{}",
-                    hosts.iter().find(is_name).map_or("localhost", String::as_str),
-                    own.port()
-                )
-            }
-        };
-        let site = Site {
-            server,
-            participants: self.page_participant,
-            hosts: self.page_host,
-            notifications: self.page_notifications.map(|at| Store::new(&at).into()),
-            credentials,
-            insecure: gate.overview().insecure,
-            beside: Some(gate.clone()),
-        };
-        covenant_page::start(site, servers::bind("--page", listen).await?).map(Some)
+/// Starts the page, if one is wanted, as a client of the coordinator at `grpc`. Returns its URL.
+pub(crate) async fn start_beside(
+    page: &Page,
+    grpc: &tokio::net::TcpListener,
+    gate: &Gate,
+) -> Result<Option<String>, Failure> {
+    let Some(listen) = page.listen().map_err(refused)? else {
+        return Ok(None);
+    };
+    let mut own = grpc
+        .local_addr()
+        .map_err(|error| Failure::internal("LISTEN", error.to_string()))?;
+    if own.ip().is_unspecified() {
+        own.set_ip(if own.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
     }
+    let credentials = gate.credentials().clone();
+    let server = match credentials.certificate().map(|certificate| certificate.hosts) {
+        None => format!("http://{own}"),
+        Some(hosts) if hosts.contains(&own.ip().to_string()) => format!("https://{own}"),
+        // The page checks the certificate like any client, so it must dial a name in it.
+        Some(hosts) => {
+            let is_name = |host: &&String| {
+                !host.contains(['*', ':']) && !["localhost", "127.0.0.1"].contains(&host.as_str())
+            };
+            format!(
+                "https://{}:{}",
+                hosts.iter().find(is_name).map_or("localhost", String::as_str),
+                own.port()
+            )
+        }
+    };
+    let site = Site {
+        server,
+        participants: page.participants().map_err(refused)?,
+        hosts: page.hosts.clone(),
+        notifications: page.notifications().map(|at| Store::new(at).into()),
+        credentials,
+        insecure: gate.overview().insecure,
+        beside: Some(gate.clone()),
+    };
+    covenant_page::start(site, servers::bind("--page", listen).await?).map(Some)
 }

@@ -141,7 +141,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<Exit, Failure> {
         let into = (args.data_dir.as_deref(), args.dry_run);
         return super::site::restore(&args.from, into, &args.site, args.by, args.output).await;
     }
-    if args.site != SiteArgs::default() {
+    if args.site.is_given() {
         let why = format!(
             "{} is no directory, and only a backup with --site has databases",
             args.from.display()

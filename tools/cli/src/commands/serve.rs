@@ -13,12 +13,13 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
-use super::database::{AgentArgs, Databases, test_access};
+use super::database::{Databases, test_access};
+use super::first_start;
 use crate::exit::{Exit, Failure};
-use crate::init::InitArgs;
+use crate::init::Init;
 use crate::logging::LogArgs;
 use crate::servers;
-use crate::settings::{ConfigArgs, refused};
+use crate::settings::{ConfigArgs, Settings, refused};
 use crate::stop::StopArgs;
 
 /// Run a coordinator.
@@ -38,11 +39,13 @@ time.
 On SIGHUP it reads the configuration again, and applies retention.*, tls_*, access_file and insecure. Other
 changes need a restart.
 
-Every value can also come from a file or from the environment: see `covenant config show --help`.
+Every option can also come from a file: see `covenant config show --help`. `covenant config check` tries the
+configuration before a start.
 
 Exit codes:
   0   stopped
   2   the configuration is wrong, or the directory is in memory or belongs to something else
+  4   with init = \"once\", a database could not be asked whether this is the first start
   5   permission was denied
   6   the port or the directory is in use, or the directory has a newer format
   8   stopped with unfinished transactions, which are listed
@@ -55,20 +58,6 @@ Examples:
 pub(crate) struct Args {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Run the agent of this PostgreSQL, MySQL or MariaDB database; may be repeated. Default: the variable
-    /// COVENANT_DATABASES, with white space between the databases.
-    #[arg(long = "database", value_name = "NAME=URL")]
-    databases: Vec<String>,
-    /// A TOML file that names the HTTP services which sagas may call (docs/reference/http-steps.md). Give standbys the
-    /// same file.
-    #[arg(long, value_name = "FILE", env = "COVENANT_HTTP_SERVICES")]
-    http_services: Option<std::path::PathBuf>,
-    #[command(flatten)]
-    agents: AgentArgs,
-    #[command(flatten)]
-    init: InitArgs,
-    #[command(flatten)]
-    page: super::page::BesideArgs,
     /// For tests: abort the process at a crash point of protocol.md, section 9.
     #[arg(long, value_name = "NAME[:TRANSACTION_ID]", hide = true)]
     crash_at: Vec<String>,
@@ -79,15 +68,16 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
-    // First, because loading the configuration may warn.
-    args.log.start()?;
-    let settings = args.config.load()?;
-    let databases = Databases::read(&args.databases, &args.agents)?;
-    args.init
-        .check(&settings.config.data_dir, settings.names_data_dir())?;
-    let mut config = settings.config;
-    let mut setup = Setup::default();
-    setup.http_services = crate::http_services::read(args.http_services.as_deref())?;
+    let settings = args.config.load_quietly();
+    match &settings {
+        Ok(Settings { process, .. }) => args.log.start_over(process.log_format, &process.log_level)?,
+        Err(_) => args.log.start()?,
+    }
+    let settings = settings.inspect(Settings::warn)?;
+    let (process, databases) = (&settings.process, Databases::of(&settings.process)?);
+    let _creating = first_start::prepare(&settings).await?;
+    let (mut config, mut setup) = (settings.config.clone(), Setup::default());
+    setup.http_services = crate::http_services::read(process.http_services())?;
     setup.crash = servers::crash_plan(&args.crash_at, config.listen)?;
     let gate = crate::tls::coordinator_gate(&config)?;
     setup.gate = Some(gate.clone());
@@ -103,7 +93,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         "metrics_listen": listeners.metrics.as_ref().and_then(|metrics| metrics.local_addr().ok()),
         "name": config.name,
     });
-    let page = args.page.start(&listeners.grpc, &gate).await?;
+    let page = super::page::start_beside(&process.page, &listeners.grpc, &gate).await?;
     let standby_page = page.clone();
     setup.standing_by = Some(Box::new(|| {
         print_ready(about, "standby", standby_page, BTreeMap::new())
@@ -113,7 +103,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     setup.local = (databases.len() > 0).then_some(connections);
     let (agents, states) = databases.start(&Route::Local(connect));
     setup.serving = Some(Box::new(move || agents.iter().for_each(Handle::wake)));
-    let tested = config.etcd.is_on().then(|| Databases::named(&args.databases));
+    let tested = config.etcd.is_on().then(|| Databases::of(process));
     let (_tests, results) = tested.transpose()?.map(test_access).unzip();
     setup.databases = results;
     let has_agents = setup.local.is_some();
@@ -124,8 +114,8 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         false => print_ready(about, "owner", page, BTreeMap::new()),
     };
     let stopped = stop.clone().wait();
-    setup.retention = Some(reread_on_hangup(args.config, config.clone(), gate)?);
-    config.etcd.create |= args.init.init;
+    config.etcd.create |= process.init == Init::Always;
+    setup.retention = Some(reread_on_hangup(args.config, settings, gate)?);
     let (data_dir, is_on_etcd) = (config.data_dir.clone(), config.etcd.is_on());
     let server = async {
         let left = serve_with(config, listeners, setup, ready, stopped).await;
@@ -170,13 +160,13 @@ fn print_ready(
 /// Reloads the configuration on each SIGHUP, and sends the new retention to the returned receiver.
 fn reread_on_hangup(
     source: ConfigArgs,
-    config: Config,
+    started: Settings,
     gate: Gate,
 ) -> Result<watch::Receiver<Retention>, Failure> {
     let mut hangup = signal(SignalKind::hangup())
         .map_err(|error| Failure::internal("SIGNAL", format!("cannot listen for signals: {error}")))?;
-    let (changes, retention) = watch::channel(config.retention.clone());
-    let apply = Arc::new(move || match reload(&source, &config, &gate) {
+    let (changes, retention) = watch::channel(started.config.retention.clone());
+    let apply = Arc::new(move || match reload(&source, &started, &gate) {
         Ok(retention) => drop(changes.send_replace(retention)),
         Err(failure) => tracing::error!(code = failure.code, "nothing changed: {}", failure.message),
     });
@@ -192,8 +182,12 @@ fn reread_on_hangup(
     Ok(retention)
 }
 
-fn reload(source: &ConfigArgs, started: &Config, gate: &Gate) -> Result<Retention, Failure> {
-    let read = source.load()?.config;
+fn reload(source: &ConfigArgs, started: &Settings, gate: &Gate) -> Result<Retention, Failure> {
+    let Settings {
+        config: read,
+        process,
+        ..
+    } = source.load()?;
     let Config {
         retention,
         tls_dir,
@@ -212,14 +206,14 @@ fn reload(source: &ConfigArgs, started: &Config, gate: &Gate) -> Result<Retentio
         tls_key,
         access_file,
         insecure,
-        ..started.clone()
+        ..started.config.clone()
     };
     // Repeat the start-up checks, with the addresses that are actually bound.
     crate::tls::coordinator_gate(&config)?;
     gate.reconfigure(&config.tls_files(), insecure)?;
     let (tls, clear_text) = (gate.has_tls(), gate.is_open());
     tracing::info!(tls, clear_text, config.tls_dir, "reloaded the TLS settings");
-    if read != config {
+    if read != config || process != started.process {
         tracing::warn!(
             "only retention.* and the TLS settings were reloaded; the other changed keys need a restart"
         );
@@ -246,7 +240,7 @@ fn wrong_kind(error: &Error, data_dir: &Path) -> Option<String> {
     }
 }
 
-fn failure(error: &Error, data_dir: &Path, is_on_etcd: bool) -> Failure {
+pub(super) fn failure(error: &Error, data_dir: &Path, is_on_etcd: bool) -> Failure {
     if let Some(why) = wrong_kind(error, data_dir) {
         return Failure::usage("DATA_DIRECTORY", why);
     }

@@ -1,101 +1,72 @@
-//! Reads `NAME=URL` arguments, and starts their agents.
+//! Opens the databases that a command is given, and starts their agents.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use covenant_database::{Database, Handle, Route, State};
-use covenant_kit::secrets;
-use covenant_rules::{Lineage, Name};
+use covenant_rules::Name;
 use tokio::sync::watch;
 
 use crate::exit::Failure;
-
-/// The variable with the databases, as `NAME=URL` with white space between them. It keeps passwords off the command line.
-const VARIABLE: &str = "COVENANT_DATABASES";
+use crate::settings::{Address, Agents, Process, Settings, addresses, refused};
 
 /// How long the ready line waits for the agents to join.
 const JOIN_WAIT: Duration = Duration::from_secs(10);
 
-/// The options of agents.
+// The third place in which a command looks for its databases.
 #[derive(clap::Args)]
-pub(crate) struct AgentArgs {
-    /// Do not read the databases' lock waits. A deadlock across databases then ends only by a lock timeout.
-    #[arg(long)]
-    no_deadlock_detection: bool,
-    /// The lineage of another coordinator that uses the same databases, so that its log is not taken for a lost one.
-    /// `covenant status -o json` shows it there. May be repeated.
-    #[arg(long, value_name = "LINEAGE", value_parser = lineage, value_delimiter = ',')]
-    shared_with: Vec<Lineage>,
+pub(crate) struct FileArgs {
+    /// The coordinator's configuration file. Its databases are used if no argument or variable names any.
+    #[arg(long, value_name = "FILE", env = "COVENANT_CONFIG")]
+    config: Option<PathBuf>,
 }
 
-fn lineage(text: &str) -> Result<Lineage, &'static str> {
-    let digits = text.trim().replace('-', "");
-    let is_whole = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let value = u128::from_str_radix(&digits, 16).ok().filter(|_| is_whole);
-    value
-        .map(Lineage)
-        .ok_or("give the whole `lineage` from the other coordinator's `covenant status -o json`")
+impl FileArgs {
+    /// The databases of the arguments, the variable or the file, and the file's settings for their agents.
+    pub(crate) fn databases(&self, arguments: &[String]) -> Result<(Databases, Agents), Failure> {
+        let given = addresses(arguments)?;
+        match &self.config {
+            Some(path) if given.is_empty() => {
+                let Process {
+                    databases, agents, ..
+                } = Settings::of_file(path)?.process;
+                Ok((Databases::open(databases)?, agents))
+            }
+            _ => Ok((Databases::open(given)?, Agents::default())),
+        }
+    }
 }
 
 /// The databases that were named.
 pub(crate) struct Databases(pub(super) Vec<(Name, Database)>);
 
 impl Databases {
-    /// As [`Databases::named`], for agents.
-    pub(crate) fn read(arguments: &[String], options: &AgentArgs) -> Result<Self, Failure> {
-        let all = Self::named(arguments)?.0.into_iter();
-        let set = |(name, one): (Name, Database)| {
-            let one = one.detecting_deadlocks(!options.no_deadlock_detection);
-            (name, one.shared_with(options.shared_with.clone()))
-        };
-        Ok(Self(all.map(set).collect()))
+    /// The databases of a coordinator.
+    pub(crate) fn of(process: &Process) -> Result<Self, Failure> {
+        Self::open(process.databases.clone())?.with(&process.agents)
     }
 
-    /// Reads the arguments or, without any, the variable.
-    pub(crate) fn named(arguments: &[String]) -> Result<Self, Failure> {
-        let variable = std::env::var(VARIABLE).unwrap_or_default();
-        let pairs = match arguments {
-            [] => Vec::from_iter(variable.split_whitespace()),
-            _ => arguments.iter().map(String::as_str).collect(),
+    fn open(all: impl IntoIterator<Item = (String, Address)>) -> Result<Self, Failure> {
+        let opened = all.into_iter().map(|(name, address)| address.open(&name));
+        Ok(Self(opened.collect::<Result<_, _>>()?))
+    }
+
+    /// The same databases, with these settings for their agents.
+    pub(crate) fn with(self, agents: &Agents) -> Result<Self, Failure> {
+        let neighbours = agents.shared_with().map_err(refused)?;
+        let set = |(name, one): (Name, Database)| {
+            let one = one.detecting_deadlocks(agents.deadlock_detection);
+            (name, one.shared_with(neighbours.clone()))
         };
-        pairs.iter().for_each(|pair| secrets::hide(pair));
-        let (mut all, wrong) = (Vec::<(Name, Database)>::new(), |why: String| {
-            Failure::usage("DATABASE_URL", why)
-        });
-        for (at, pair) in pairs.into_iter().enumerate() {
-            // The pair is not quoted, because a password in a malformed one could not be masked.
-            let Some((name, url)) = pair
-                .split_once('=')
-                .filter(|(name, _)| !name.contains(['/', ':', '@']))
-            else {
-                let form = "give NAME=URL, such as orders=postgres://USER@HOST/DATABASE";
-                return Err(wrong(format!("database number {} has no name; {form}", at + 1)));
-            };
-            let name = Name::new(name)
-                .map_err(|why| wrong(format!("the database name {name:?} cannot be used: {why}")))?;
-            if all.iter().any(|(other, _)| *other == name) {
-                return Err(wrong(format!(
-                    "two databases have the name {name}; give each its own"
-                )));
-            }
-            // A URL may have commas, but none that another NAME=URL follows.
-            let is_pair = |rest: &str| rest.split_once('=').is_some_and(|(_, url)| url.contains("://"));
-            if url.split([',', ';']).skip(1).any(is_pair) {
-                return Err(wrong(format!(
-                    "another database follows the URL of {name}; give each as an argument of its own, or put white space between them in {VARIABLE}"
-                )));
-            }
-            let database = Database::new(url).map_err(|why| wrong(format!("database {name}: {why}")))?;
-            all.push((name, database));
-        }
-        Ok(Self(all))
+        Ok(Self(self.0.into_iter().map(set).collect()))
     }
 
     pub(crate) fn get(&self, name: &str) -> Result<&Database, Failure> {
         let found = self.0.iter().find(|(one, _)| one.as_str() == name);
         found.map(|(_, database)| database).ok_or_else(|| {
             let why = format!(
-                "the database {name:?} has no URL; give it as NAME=URL, with --database or in {VARIABLE}"
+                "the database {name:?} has no URL; give it as NAME=URL, with --database or in COVENANT_DATABASES, or give --config"
             );
             Failure::usage("DATABASE_URL", why)
         })

@@ -13,9 +13,10 @@ use crate::exit::{Exit, Failure};
 use crate::logging::LogArgs;
 use crate::output::{Output, write};
 use crate::servers;
+use crate::settings::AgentArgs;
 use crate::stop::{StopArgs, unless_stopped};
 pub(crate) use access::test_access;
-pub(crate) use agents::{AgentArgs, Databases};
+pub(crate) use agents::{Databases, FileArgs};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
@@ -50,6 +51,8 @@ pub(crate) struct RunArgs {
     /// with commas.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:7400")]
     coordinator: String,
+    #[command(flatten)]
+    file: FileArgs,
     #[command(flatten)]
     agents: AgentArgs,
     #[command(flatten)]
@@ -90,7 +93,9 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
 
 async fn run_agents(args: RunArgs) -> Result<Exit, Failure> {
     args.log.start()?;
-    let databases = Databases::read(&args.databases, &args.agents)?;
+    let (databases, mut agents) = args.file.databases(&args.databases)?;
+    args.agents.apply(&mut agents);
+    let databases = databases.with(&agents)?;
     if databases.len() == 0 {
         let why = "no database is named; give NAME=URL, such as orders=postgres://USER@HOST/DATABASE";
         return Err(Failure::usage("DATABASE_URL", why));

@@ -6,7 +6,7 @@ use covenant_kit::text_file;
 use futures_util::future::{join_all, try_join_all};
 use serde::Serialize;
 
-use super::Databases;
+use super::FileArgs;
 use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
 use crate::holds::{HoldArgs, failed};
@@ -46,6 +46,8 @@ pub(crate) struct Args {
     /// The address of a database; repeat it for each. Default: the variable COVENANT_DATABASES, with white space between them.
     #[arg(long = "database", value_name = "NAME=URL")]
     databases: Vec<String>,
+    #[command(flatten)]
+    file: FileArgs,
     /// Print one CSV table. Its first column names the database, and columns with the same name are merged.
     #[arg(long, conflicts_with = "output")]
     csv: bool,
@@ -71,7 +73,8 @@ struct Answer {
 }
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
-    let (databases, mut readers, mut queries) = (Databases::named(&args.databases)?, Vec::new(), Vec::new());
+    let (databases, mut readers, mut queries) =
+        (args.file.databases(&args.databases)?.0, Vec::new(), Vec::new());
     for argument in &args.queries {
         let (name, sql) = read_query(argument)?;
         readers.push(Reader::connect(name, databases.get(name)?));

@@ -16,7 +16,7 @@ use super::missing::{Missing, Weight};
 use super::report::{fail, show};
 use super::target::{Target, unsuitable};
 use crate::commands::backup_file::{AuditArgs, check, mebibytes};
-use crate::commands::database::Databases;
+use crate::commands::database::{Databases, FileArgs};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::progress::Progress;
@@ -25,11 +25,13 @@ use crate::stop::{Stop, unless_stopped};
 /// How many missing objects a message or the audit log names.
 const MAX_NAMED: usize = 5;
 
-#[derive(clap::Args, Default, PartialEq)]
+#[derive(clap::Args)]
 pub(crate) struct SiteArgs {
     /// For a site: the address of an empty database; repeat it for each. Default: the variable COVENANT_DATABASES, with white space between them.
     #[arg(long = "database", value_name = "NAME=URL")]
     databases: Vec<String>,
+    #[command(flatten)]
+    file: FileArgs,
     /// For a site: this database has its dump already, from you or from a restore that did not finish. Compare it instead of loading it.
     #[arg(long, value_name = "NAME")]
     loaded: Vec<String>,
@@ -39,6 +41,11 @@ pub(crate) struct SiteArgs {
 }
 
 impl SiteArgs {
+    /// The file does not count, because it may come from the environment.
+    pub(crate) fn is_given(&self) -> bool {
+        !self.databases.is_empty() || !self.loaded.is_empty() || self.accept_missing
+    }
+
     async fn check_targets<'a>(
         &self,
         (from, taken_ms): (&Path, u64),
@@ -106,14 +113,16 @@ pub(crate) async fn restore(
     by: AuditArgs,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let (databases, manifest) = (Databases::named(&args.databases)?, Manifest::read(from)?);
+    let manifest = Manifest::read(from)?;
     let backup = check(&from.join(&manifest.log.file))?;
     data_dir.map(Restore::check_place).transpose()?;
     let names = manifest.databases.iter().map(|one| Name::new(&one.name));
     let names: Vec<_> = Result::from_iter(names)
         .map_err(|why| damaged(from, format!("a database's name in the manifest: {why}")))?;
+    let databases;
     let (into, mut targets) = (data_dir.filter(|_| !dry_run), Vec::new());
-    if data_dir.is_some() || *args != SiteArgs::default() {
+    if data_dir.is_some() || args.is_given() {
+        databases = args.file.databases(&args.databases)?.0;
         let checked = args
             .check_targets((from, backup.header.taken_unix_ms), &manifest, &databases)
             .await;

@@ -1,13 +1,14 @@
-//! `covenant config show` prints the coordinator's configuration with the origin of each value.
+//! `covenant config show` prints the coordinator's configuration with the origin of each value, and `check` tries it.
+
+mod check;
 
 use std::collections::BTreeMap;
 
-use covenant_coordinator::Config;
 use covenant_kit::secrets::{self, MASK};
 
 use crate::exit::{Exit, Failure};
 use crate::output::{self, Output, Table};
-use crate::settings::{ConfigArgs, variable};
+use crate::settings::{ConfigArgs, Settings};
 
 /// What can be done with the configuration.
 #[derive(clap::Subcommand)]
@@ -19,7 +20,8 @@ not contact a running coordinator.
 
 Flags override the environment, which overrides the file, which overrides the defaults. For example,
 COVENANT_TRANSACTIONS__MAX_IN_PROGRESS sets transactions.max_in_progress: a variable's name is COVENANT_
-followed by the key in capitals, with `__` for the dot. An unknown key is refused.
+followed by the key in capitals, with `__` for the dot. The keys for the databases, their agents and the page
+have flags instead. An unknown key is refused. In the file, {host} stands for this machine's host name.
 
 The output is a valid --config file, with each origin as a comment; -o wide prints a table with the variable
 of each key. Variables that hold secrets are also listed if they are set. Their values, and passwords in URLs,
@@ -34,16 +36,24 @@ Examples:
         #[command(flatten)]
         output: Output,
     },
+    Check(check::Args),
 }
 
 #[derive(serde::Serialize)]
 struct Shown<'a> {
-    config: &'a Config,
+    config: &'a Settings,
     origin: BTreeMap<String, &'a str>,
     secrets: BTreeMap<&'a str, &'a str>,
 }
 
-pub(crate) fn run(Verb::Show { config, output }: Verb) -> Result<Exit, Failure> {
+pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
+    match verb {
+        Verb::Show { config, output } => show(&config, output),
+        Verb::Check(args) => check::run(args).await,
+    }
+}
+
+fn show(config: &ConfigArgs, output: Output) -> Result<Exit, Failure> {
     let mut settings = config.load()?;
     settings.mask()?;
     let is_set = |name: &&&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
@@ -56,12 +66,17 @@ pub(crate) fn run(Verb::Show { config, output }: Verb) -> Result<Exit, Failure> 
         output::write(&(String::from_iter(comments) + &settings.to_toml()?))?;
         return Ok(Exit::Done);
     }
-    let (config, mut origin) = (&settings.config, BTreeMap::new());
+    let (config, mut origin) = (&settings, BTreeMap::new());
     let mut table = Table::new(&["KEY", "VALUE", "FROM", "VARIABLE"]);
     for (key, value) in settings.values()? {
         let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let from = settings.origin(&key);
-        table.row(vec![key.clone(), value, from.to_owned(), variable(&key)]);
+        table.row(vec![
+            key.clone(),
+            value,
+            from.to_owned(),
+            Settings::variable(&key),
+        ]);
         origin.insert(key, from);
     }
     for name in secrets.keys() {

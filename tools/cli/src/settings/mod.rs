@@ -2,7 +2,11 @@
 //!
 //! Each value remembers its origin. An unknown key is refused, so a typing error never leaves a default in force. Other
 //! programs set `COVENANT_` variables too, so one that resembles no key only causes a warning. The meaning and bounds of
-//! the values are in [`Config`].
+//! the values are in [`Config`] and [`Process`].
+
+mod databases;
+mod process;
+mod variables;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -11,29 +15,20 @@ use std::path::{Path, PathBuf};
 
 use covenant_coordinator::Config;
 use covenant_kit::{parse, secrets, text_file};
+use serde::{Deserialize, Serialize};
+use toml::de::{DeTable, Deserializer};
 use toml::{Table, Value};
 
 use crate::exit::Failure;
 use crate::output::say;
+pub(crate) use databases::{Address, addresses};
+pub(crate) use process::{AgentArgs, Agents, Page, Process, participant};
+use variables::{PREFIX, is_key, meant_variable};
 
 const MAX_FILE_BYTES: usize = 1 << 20;
 
-/// The prefix of this program's environment variables.
-const PREFIX: &str = "COVENANT_";
-
-/// Variables, without the prefix, that are options of commands rather than configuration keys.
-const OPTIONS: &[&str] = &[
-    "ACTOR",
-    "CONFIG",
-    "DATABASES",
-    "ENDPOINT",
-    "HTTP_SERVICES",
-    "LEDGER",
-    "LOG",
-    "LOG_FORMAT",
-    "TOKEN",
-    "TOKEN_FILE",
-];
+/// In the texts of a file, this stands for the machine's host name, so that one file serves every member of a cluster.
+const HOST: &str = "{host}";
 
 /// Where the configuration of a coordinator comes from.
 #[derive(clap::Args, Clone, Default)]
@@ -72,23 +67,19 @@ pub(crate) struct ConfigArgs {
     /// alongside TLS while clients migrate.
     #[arg(long, help_heading = "TLS")]
     insecure: bool,
+    #[command(flatten)]
+    process: process::Flags,
 }
 
 impl ConfigArgs {
     /// The configuration in force, checked against its bounds.
     pub(crate) fn load(&self) -> Result<Settings, Failure> {
-        let variables = std::env::vars_os()
-            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-        let settings = self.load_with(&variables.collect())?;
-        for variable in &settings.ignored {
-            let warning = format!("the variable {variable} names no configuration key, and is ignored");
-            // A server's log may be JSON, so nothing else may write to its stderr.
-            match tracing::dispatcher::has_been_set() {
-                true => tracing::warn!("{warning}"),
-                false => say(&format!("covenant: warning: {warning}")),
-            }
-        }
-        Ok(settings)
+        self.load_quietly().inspect(Settings::warn)
+    }
+
+    /// The same for a server whose log has not started. It calls [`Settings::warn`] later.
+    pub(crate) fn load_quietly(&self) -> Result<Settings, Failure> {
+        self.load_with(&environment())
     }
 
     /// The table `[etcd]` of this file and the environment, for the log at `url`.
@@ -97,13 +88,21 @@ impl ConfigArgs {
             config,
             ..Self::default()
         };
-        let mut config = args.load()?.config;
+        let mut config = args.load_config(&environment()).inspect(Settings::warn)?.config;
         url.clone_into(&mut config.etcd.url);
         config.validate().map_err(refused)?;
         Ok(config.etcd)
     }
 
     fn load_with(&self, variables: &BTreeMap<String, String>) -> Result<Settings, Failure> {
+        let mut settings = self.load_config(variables)?;
+        self.process
+            .apply(&mut settings.process, variables, &mut settings.origins)?;
+        settings.process.validate(&settings.config).map_err(refused)?;
+        Ok(settings)
+    }
+
+    fn load_config(&self, variables: &BTreeMap<String, String>) -> Result<Settings, Failure> {
         let mut settings = Settings::default();
         if let Some(text) = &self.default_metrics_listen {
             settings.set("metrics_listen", text, "flag --default-metrics-listen".to_owned())?;
@@ -154,20 +153,58 @@ impl ConfigArgs {
     }
 }
 
+fn environment() -> BTreeMap<String, String> {
+    let variables = std::env::vars_os();
+    let texts =
+        variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    texts.collect()
+}
+
 /// The configuration in force.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct Settings {
+    #[serde(flatten)]
     pub(crate) config: Config,
-    /// The origin of each value that was set, by dotted key.
+    #[serde(flatten)]
+    pub(crate) process: Process,
+    /// The origin of each value that was set, by dotted key. All databases have one origin.
+    #[serde(skip)]
     origins: BTreeMap<String, String>,
     /// The `COVENANT_` variables that are not meant for this program.
+    #[serde(skip)]
     ignored: Vec<String>,
 }
 
 impl Settings {
+    /// What a file says by itself, for the commands that need only its databases.
+    pub(crate) fn of_file(path: &Path) -> Result<Self, Failure> {
+        let mut settings = Self::default();
+        settings.read_file(path).map(|()| settings)
+    }
+
+    /// Names the variables that are ignored.
+    pub(crate) fn warn(&self) {
+        for variable in &self.ignored {
+            let warning = format!("the variable {variable} names no configuration key, and is ignored");
+            // A server's log may be JSON, so nothing else may write to its stderr.
+            match tracing::dispatcher::has_been_set() {
+                true => tracing::warn!("{warning}"),
+                false => say(&format!("covenant: warning: {warning}")),
+            }
+        }
+    }
+
     /// `default`, `file PATH`, `environment VARIABLE` or `flag --FLAG`.
     pub(crate) fn origin(&self, key: &str) -> &str {
-        self.origins.get(key).map_or("default", String::as_str)
+        self.origins.get(group(key)).map_or("default", String::as_str)
+    }
+
+    /// The environment variable that sets a key; empty if there is none.
+    pub(crate) fn variable(key: &str) -> String {
+        match Process::has(key) {
+            true => Process::variable(group(key)).to_owned(),
+            false => variables::variable(key),
+        }
     }
 
     /// Whether the user chose the data directory. A file that repeats the default, as a saved `config show` does, does
@@ -180,23 +217,41 @@ impl Settings {
 
     /// Every value, by its dotted key.
     pub(crate) fn values(&self) -> Result<Vec<(String, Value)>, Failure> {
-        Ok(leaves(Table::try_from(&self.config).map_err(refused)?, ""))
+        Ok(leaves(Table::try_from(self).map_err(refused)?, ""))
     }
 
     /// Masks the secrets in all values, so that they can be shown.
     pub(crate) fn mask(&mut self) -> Result<(), Failure> {
-        for (key, value) in self.values()? {
-            if let Some(text) = value.as_str() {
-                self.set(&key, &secrets::mask(text), self.origin(&key).to_owned())?;
+        self.change_texts(&secrets::mask)
+    }
+
+    fn change_texts(&mut self, change: &impl Fn(&str) -> String) -> Result<(), Failure> {
+        fn walk(value: Value, change: &impl Fn(&str) -> String) -> Value {
+            match value {
+                Value::String(text) => change(&text).into(),
+                Value::Array(all) => Value::Array(all.into_iter().map(|one| walk(one, change)).collect()),
+                Value::Table(all) => Value::Table(
+                    all.into_iter()
+                        .map(|(key, one)| (key, walk(one, change)))
+                        .collect(),
+                ),
+                other => other,
             }
         }
+        let changed = |tree: Result<Value, _>| tree.map(|tree| walk(tree, change)).map_err(refused);
+        self.config = changed(Value::try_from(&self.config))?
+            .try_into()
+            .map_err(refused)?;
+        self.process = changed(Value::try_from(&self.process))?
+            .try_into()
+            .map_err(refused)?;
         Ok(())
     }
 
     /// The configuration as a TOML file, with each origin as a comment.
     pub(crate) fn to_toml(&self) -> Result<String, Failure> {
         let (mut table, mut text) = (String::new(), String::new());
-        for line in toml::to_string(&self.config).map_err(refused)?.lines() {
+        for line in toml::to_string(self).map_err(refused)?.lines() {
             if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
                 table = format!("{name}.");
             }
@@ -225,15 +280,33 @@ impl Settings {
             refused(format!(
                 "the configuration {file}, line {} ({line:?}): {}",
                 number + 1,
-                error.message()
+                Process::explain(error.message())
             ))
         };
         for (key, value) in leaves(toml::from_str(&text).map_err(invalid)?, "") {
             secrets::hide(value.as_str().unwrap_or_default());
-            self.origins.insert(key, file.clone());
+            self.origins.insert(group(&key).to_owned(), file.clone());
         }
-        self.config = toml::from_str(&text).map_err(invalid)?;
-        Ok(())
+        // Both halves keep their positions in the text, for the messages.
+        let mut halves = [
+            DeTable::parse(&text).map_err(invalid)?,
+            DeTable::parse(&text).map_err(invalid)?,
+        ];
+        for (half, is_process) in halves.iter_mut().zip([false, true]) {
+            let all = std::mem::take(half.get_mut()).into_iter();
+            *half.get_mut() = all
+                .filter(|(key, _)| Process::has(key.get_ref()) == is_process)
+                .collect();
+        }
+        let [config, process] = halves.map(Deserializer::from);
+        self.config = Config::deserialize(config).map_err(invalid)?;
+        self.process = Process::deserialize(process).map_err(invalid)?;
+        if !text.contains(HOST) {
+            return Ok(());
+        }
+        let host =
+            whoami::hostname().map_err(|why| refused(format!("{HOST} in the {file} is not known: {why}")))?;
+        self.change_texts(&|text| text.replace(HOST, &host))
     }
 
     /// `name` is the variable without its prefix.
@@ -242,7 +315,8 @@ impl Settings {
             name.to_ascii_lowercase().replace("__", "."),
             format!("environment {PREFIX}{name}"),
         );
-        let keys = Vec::from_iter(self.values()?.into_iter().map(|(key, _)| key));
+        let keys = self.values()?.into_iter().map(|(key, _)| key);
+        let keys = Vec::from_iter(keys.filter(|key| !Process::has(key)));
         if keys.contains(&key) {
             // Clients treat an empty TLS variable as unset, too. It must not turn off TLS that the file enables.
             let is_unset = text.is_empty() && (key.starts_with("tls_") || key == "access_file");
@@ -292,6 +366,15 @@ impl Settings {
     }
 }
 
+/// The key under which the origin of this one is kept.
+fn group(key: &str) -> &str {
+    if key.starts_with("databases.") {
+        "databases"
+    } else {
+        key
+    }
+}
+
 /// The start of an invalid line, safe to quote. A line that sets no known key may be a pasted secret, so it is masked.
 fn quotable(line: &str) -> String {
     let name = line.split('=').next().unwrap_or_default().trim();
@@ -316,36 +399,6 @@ pub(crate) fn refused(why: impl Display) -> Failure {
     )
 }
 
-/// The variable of a key: `log.open_timeout_ms` is `COVENANT_LOG__OPEN_TIMEOUT_MS`.
-pub(crate) fn variable(key: &str) -> String {
-    format!("{PREFIX}{}", key.replace('.', "__").to_ascii_uppercase())
-}
-
-/// Whether a `COVENANT_` variable is meant as a configuration key. Kubernetes sets variables with PORT and SERVICE_HOST
-/// in every container if a service is named `covenant` or `covenant-...`.
-fn is_key(name: &str) -> bool {
-    !(OPTIONS.contains(&name) || name.split('_').any(|word| word == "PORT") || name.ends_with("SERVICE_HOST"))
-}
-
-/// The variable that `name` is a near miss of: it is mistyped, lacks its table, or is in one of our tables.
-fn meant_variable(name: &str, keys: &[String]) -> Option<String> {
-    let (typed, lower) = (name.to_ascii_uppercase(), name.to_ascii_lowercase());
-    let others = secrets::VARIABLES
-        .iter()
-        .filter_map(|one| one.strip_prefix(PREFIX));
-    let variables = Vec::from_iter(keys.iter().map(|key| variable(key)));
-    let known = variables.iter().filter_map(|one| one.strip_prefix(PREFIX));
-    if let Some(meant) = parse::near_miss(&typed, known.chain(others).chain(OPTIONS.iter().copied())) {
-        return Some(format!("{PREFIX}{meant}"));
-    }
-    let (table, leaf) = lower.split_once("__").unwrap_or((&lower, &lower));
-    let in_tables = || keys.iter().filter_map(|key| Some((key, key.split_once('.')?)));
-    // A word such as `url` or `user` is too common to be taken for a key without its table.
-    let by_leaf = in_tables().find(|(_, parts)| parts.1 == leaf && leaf.contains('_'));
-    let (key, _) = by_leaf.or_else(|| in_tables().find(|(_, parts)| parts.0 == table))?;
-    Some(variable(key))
-}
-
 /// Every value that is not a table, by its dotted key.
 fn leaves(table: Table, prefix: &str) -> Vec<(String, Value)> {
     let below = |(key, value)| match value {
@@ -356,110 +409,4 @@ fn leaves(table: Table, prefix: &str) -> Vec<(String, Value)> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Loads this file, these variables (`NAME=VALUE ...`) and the flag `--listen 127.0.0.1:0`.
-    fn load(file: &[u8], variables: &str) -> Result<Settings, String> {
-        let saved = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&saved, file).unwrap();
-        let args = ConfigArgs {
-            config: Some(saved.path().to_owned()),
-            listen: "127.0.0.1:0".parse().ok(),
-            ..ConfigArgs::default()
-        };
-        let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
-        let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        args.load_with(&pairs.collect())
-            .map_err(|failure| failure.message)
-    }
-
-    #[test]
-    fn an_empty_variable_does_not_turn_tls_off() {
-        let settings = load(b"tls_dir = 'tls'", "COVENANT_TLS_DIR=").unwrap();
-        assert_eq!(settings.config.tls_dir, "tls");
-    }
-
-    #[test]
-    fn a_stray_variable_is_ignored_and_a_near_miss_is_refused() {
-        let stray = "COVENANT_HOME=/ COVENANT_IMAGE_TAG=x COVENANT_USER=me COVENANT_VERSION=1";
-        let settings = load(b"", &format!("{stray} COVENANT_PORT=tcp://10.0.0.1:7400")).unwrap();
-        assert_eq!(settings.ignored.len(), 4, "{:?}", settings.ignored);
-        for (typed, meant) in [
-            ("DATADIR", "DATA_DIR"),
-            ("TLS_DRI", "TLS_DIR"),
-            ("SESSIONS_DRAIN_MS", "SESSIONS__DRAIN_MS"),
-            ("DRAIN_MS", "SESSIONS__DRAIN_MS"),
-            ("LOG__DRAIN_MS", "SESSIONS__DRAIN_MS"),
-            ("ETCD__ADDRESS", "ETCD__"),
-        ] {
-            let message = load(b"", &format!("COVENANT_{typed}=1")).unwrap_err();
-            assert!(
-                message.contains(&format!("did you mean COVENANT_{meant}")),
-                "{message}"
-            );
-        }
-    }
-
-    #[test]
-    fn the_later_layer_wins_and_what_is_shown_reads_back() {
-        let file = "\u{feff}name = 'n'\r\n\r\n[sessions]\r\ndrain_ms = 7\r\n";
-        let variables = "COVENANT_SESSIONS__DRAIN_MS=8 COVENANT_LISTEN=127.0.0.1:1 \
-                         HOME=/ COVENANT_LOG=debug COVENANT_SERVICE_HOST=h COVENANT_PORT=p COVENANT_PORT_7400_TCP=p";
-        let settings = load(file.as_bytes(), variables).unwrap();
-        let shown = settings.to_toml().unwrap();
-        for line in [
-            "max_fences = 100000 # default",
-            "name = \"n\" # file /",
-            "drain_ms = 8 # environment COVENANT_SESSIONS__DRAIN_MS",
-            "listen = \"127.0.0.1:0\" # flag --listen",
-        ] {
-            assert!(shown.contains(line), "{line}: {shown}");
-        }
-        assert_eq!(load(shown.as_bytes(), "").unwrap().config, settings.config);
-    }
-
-    #[test]
-    fn a_refusal_names_the_place_and_the_cause() {
-        let cases: [(&[u8], &str, &str); _] = [
-            (
-                b"[log]\nopen = 7",
-                "",
-                "line 2 (\"**** * *\"): unknown field `open`",
-            ),
-            (b"name = 7", "", "line 1 (\"name = 7\"): invalid type"),
-            (b"name = 'a/b'", "", "key name is \"a/b\""),
-            (b"metrics_listen = '7401'", "", "or off (from: file /"),
-            (b"\xff\xfe#\0", "", "save it as UTF-8"),
-            (b"#\0\n\0", "", "save it as UTF-8"),
-            (b"", "COVENANT_NAMES=1", "COVENANT_NAMES names no"),
-            (b"", "COVENANT_SESSIONS=1", "COVENANT_SESSIONS names no"),
-            (b"", "COVENANT_SESSIONS__DRAIN_MS=1s", "'1s': expected a whole"),
-            (b"", "COVENANT_METRICS_LISTEN=x", "from: environment COVENANT_M"),
-            (b"", "COVENANT_OTLP_ENDPOINT=c:1", "otlp_endpoint is \"c:1\""),
-        ];
-        for (file, variables, expected) in cases {
-            let message = load(file, variables).unwrap_err();
-            assert!(message.contains(expected), "{expected}: {message}");
-        }
-        let missing = Settings::default().read_file(Path::new("no/such.toml"));
-        assert!(missing.unwrap_err().message.contains("no/such.toml"));
-    }
-
-    #[test]
-    fn the_variable_of_opentelemetry_counts_if_it_is_usable_and_ours_is_not_set() {
-        for (value, expected) in [
-            ("http://otel:1", "http://otel:1"),
-            ("http://otel:1 COVENANT_OTLP_ENDPOINT=off", "off"),
-            ("", "http://file:1"),
-            ("https://otel:1", "https://otel:1"),
-            ("http://[::1", "http://file:1"),
-        ] {
-            let settings = load(
-                b"otlp_endpoint = 'http://file:1'",
-                &format!("OTEL_EXPORTER_OTLP_ENDPOINT={value}"),
-            );
-            assert_eq!(settings.unwrap().config.otlp_endpoint, expected, "{value}");
-        }
-    }
-}
+mod tests;

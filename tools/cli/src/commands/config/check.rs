@@ -1,0 +1,227 @@
+//! `covenant config check` tries everything that a coordinator needs, and changes nothing.
+
+use std::net::{SocketAddr, TcpListener};
+
+use covenant_cluster::{About, Probe, REPLICA_ROLE};
+use covenant_coordinator::{Config, Error};
+use covenant_journal::{MIN_ROOM_BYTES, Room};
+use covenant_kit::secrets;
+use futures_util::future::join_all;
+use serde::Serialize;
+
+use crate::commands::database::Databases;
+use crate::commands::{first_start, serve};
+use crate::exit::{Exit, Failure};
+use crate::init::{Init, lacks_store};
+use crate::output::{Output, Table, say};
+use crate::servers::cluster_failure;
+use crate::settings::{Address, ConfigArgs, Settings, refused};
+
+/// Try the databases, etcd, the certificates and the disk that `covenant serve` would use.
+#[derive(clap::Args)]
+#[command(after_help = "\
+Run it on the coordinator's machine, with the flags and variables of `covenant serve`. It changes nothing, so the
+coordinator may be running. It checks the files with the permissions of the user who runs it.
+
+Exit codes:
+  0   the coordinator can start and work; there may be warnings
+  1   a check has found an error
+  2   the configuration cannot be read
+
+Examples:
+  covenant config check --config /etc/covenant/covenant.toml")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    config: ConfigArgs,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Serialize)]
+struct Finding {
+    subject: String,
+    result: &'static str,
+    detail: String,
+}
+
+/// What one check has found: what it saw or why it failed, and its warnings.
+type Checked = Result<(String, Vec<String>), Failure>;
+
+pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
+    let settings = args.config.load()?;
+    crate::logging::filter(&settings.process.log_level)?;
+    let each = settings.process.databases.iter();
+    let each = each.map(async |(name, address)| (format!("database {name}"), database(name, address).await));
+    let (disk, etcd, databases) = tokio::join!(disk(&settings), etcd(&settings), join_all(each));
+    let services = settings.process.http_services().map(|path| {
+        let read = crate::http_services::read(Some(path));
+        read.map(|_| (format!("{} can be used", path.display()), Vec::new()))
+    });
+    let own = [
+        ("addresses", Some(addresses(&settings))),
+        ("certificates", Some(certificates(&settings.config))),
+        ("disk", Some(disk)),
+        ("etcd", etcd),
+        ("HTTP services", services),
+    ];
+    let own = own
+        .into_iter()
+        .filter_map(|(subject, checked)| Some((subject.to_owned(), checked?)));
+    let findings = Vec::from_iter(own.chain(databases).flat_map(findings));
+    let usable = findings.iter().all(|one| one.result != "error");
+    let mut table = Table::new(&["SUBJECT", "RESULT", "DETAIL"]);
+    for one in &findings {
+        table.row(vec![one.subject.clone(), one.result.into(), one.detail.clone()]);
+    }
+    let shown = serde_json::json!({ "usable": usable, "checks": findings });
+    args.output.one(&shown, |_| vec![table])?;
+    say(&match usable {
+        true => format!("the coordinator {} can start", settings.config.name),
+        false => "fix the errors, and check again".to_owned(),
+    });
+    Ok(Exit::done_if(usable))
+}
+
+fn findings((subject, checked): (String, Checked)) -> Vec<Finding> {
+    let finding = |result, detail: String| Finding {
+        subject: subject.clone(),
+        result,
+        detail: secrets::mask(&detail),
+    };
+    match checked {
+        Ok((seen, warnings)) => {
+            let warnings = warnings.into_iter().map(|warning| finding("warning", warning));
+            [finding("ok", seen)].into_iter().chain(warnings).collect()
+        }
+        Err(failure) => vec![finding("error", failure.message)],
+    }
+}
+
+/// The ports are not tried, because a running coordinator has them.
+fn addresses(Settings { config, process, .. }: &Settings) -> Checked {
+    let (metrics, page) = (
+        config.metrics_address().map_err(refused)?,
+        process.page.listen().map_err(refused)?,
+    );
+    let all = Vec::from_iter([Some(config.listen), metrics, page].into_iter().flatten());
+    for (at, address) in all.iter().enumerate() {
+        TcpListener::bind(SocketAddr::new(address.ip(), 0)).map_err(|why| {
+            refused(format!(
+                "cannot listen on {address}: {why}; give an address of this machine"
+            ))
+        })?;
+        if address.port() != 0 && all[..at].contains(address) {
+            return Err(refused(format!(
+                "two keys name {address}; give each a port of its own"
+            )));
+        }
+    }
+    let all = Vec::from_iter(all.iter().map(ToString::to_string));
+    Ok((format!("it will listen on {}", all.join(", ")), Vec::new()))
+}
+
+fn certificates(config: &Config) -> Checked {
+    let credentials = crate::tls::coordinator_gate(config)?.credentials().clone();
+    let about = About {
+        name: config.name.clone(),
+        listen: config.listen,
+        credentials: credentials.clone(),
+    };
+    let address = config.etcd.is_on().then(|| about.address(&config.etcd));
+    let address = address.transpose().map_err(|error| cluster_failure(&error))?;
+    let insecure = "insecure is true, so everybody who can connect has all rights";
+    let mut warnings = Vec::from_iter(config.insecure.then(|| insecure.to_owned()));
+    let Some(own) = credentials.certificate() else {
+        return Ok(("TLS is off".to_owned(), warnings));
+    };
+    if let Some(denied) = credentials.denial_at(address.as_deref()) {
+        let at = address.map(|url| format!(" at {url}")).unwrap_or_default();
+        return Err(refused(format!(
+            "clients would refuse the coordinator{at} with {denied}"
+        )));
+    }
+    if own.hosts.is_empty() {
+        return Err(refused(format!(
+            "the certificate of {own} names no host; issue it with --host"
+        )));
+    }
+    warnings.extend(
+        own.expires_soon()
+            .then(|| "the certificate expires within two weeks; renew it".to_owned()),
+    );
+    Ok((
+        format!("{}, and names {}", own.expiry(), own.hosts.join(", ")),
+        warnings,
+    ))
+}
+
+async fn disk(settings: &Settings) -> Checked {
+    let (path, is_on_etcd) = (&settings.config.data_dir, settings.config.etcd.is_on());
+    covenant_journal::check_directory(path, if is_on_etcd { REPLICA_ROLE } else { "coordinator" }).map_err(
+        |error| {
+            let error = match is_on_etcd {
+                true => covenant_cluster::Error::Replica(error).into(),
+                false => Error::Journal(error),
+            };
+            serve::failure(&error, path, is_on_etcd)
+        },
+    )?;
+    first_start::check_directory(settings).await?;
+    let shown = path.display();
+    if !Room::of(path).has_room() {
+        let least = MIN_ROOM_BYTES >> 20;
+        return Err(refused(format!(
+            "the disk of {shown} has less than {least} MiB free; free some space"
+        )));
+    }
+    let state = if lacks_store(path) {
+        "will get a new store"
+    } else {
+        "has a store"
+    };
+    Ok((format!("{shown} {state}"), Vec::new()))
+}
+
+async fn etcd(settings: &Settings) -> Option<Checked> {
+    let (etcd, process) = (&settings.config.etcd, &settings.process);
+    let check = async {
+        let probe = Probe::new(etcd).map_err(|error| cluster_failure(&error))?;
+        let has_log = probe.has_log().await.map_err(|error| cluster_failure(&error))?;
+        let (url, mut warnings) = (&etcd.url, probe.warnings().await);
+        let is_local = |member: &str| ["localhost", "127.0.0.1", "[::1]"].contains(&member);
+        let members = etcd.place().unwrap_or_default().0;
+        if members
+            .iter()
+            .any(|one| one.scheme_str() == Some("http") && !one.host().is_some_and(is_local))
+        {
+            warnings.push("the connection to etcd is plaintext; set etcd.tls_dir".to_owned());
+        }
+        match process.init {
+            _ if has_log => return Ok((format!("{url} has a log"), warnings)),
+            Init::Once => first_start::check_etcd(url, &Databases::of(process)?).await?,
+            Init::Always => {}
+            Init::Auto | Init::Never if etcd.create => {}
+            Init::Auto | Init::Never => {
+                let way = "For a new cluster, set init = \"once\" or give --init; otherwise correct etcd.url";
+                return Err(refused(format!("{url} has no log. {way}")));
+            }
+        }
+        Ok((format!("{url} will get a new log"), warnings))
+    };
+    match etcd.is_on() {
+        true => Some(check.await),
+        false => None,
+    }
+}
+
+async fn database(name: &str, address: &Address) -> Checked {
+    let checked = address.open(name)?.1.check().await.map_err(refused)?;
+    let texts = |is_refused: bool| {
+        let problems = checked.problems.iter().filter(|one| one.refused == is_refused);
+        Vec::from_iter(problems.map(|one| format!("{}: {}. Fix: {}", one.what, one.why, one.fix)))
+    };
+    match &texts(true)[..] {
+        [] => Ok((format!("{} is ready", checked.server), texts(false))),
+        errors => Err(refused(errors.join(" Also: "))),
+    }
+}
