@@ -2,6 +2,7 @@
 
 mod databases;
 mod holds;
+mod keys;
 mod losses;
 
 use std::time::Duration;

@@ -6,6 +6,7 @@
 mod agents;
 pub(crate) mod failures;
 mod holds;
+mod keys;
 mod lookups;
 mod resources;
 pub(crate) mod wait_graph;
@@ -32,6 +33,7 @@ pub(crate) struct Databases {
     pub(crate) abandoned: Abandoned,
     pub(crate) losses: LossMachine,
     pub(crate) holds: holds::Holds,
+    pub(crate) keys: keys::Keys,
     pub(crate) lookups: Lookups,
     pub(crate) resources: BTreeMap<Name, Resource>,
     pub(crate) waits: Waits,

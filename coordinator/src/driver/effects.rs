@@ -100,10 +100,12 @@ impl Driver {
         self.lifecycle.crash.before_append(&self.machine, lsn, record);
         self.databases.losses.lost_tail.note_append(lsn);
         match record {
-            Record::Abort(outcome) => self
-                .transactions
-                .unconfirmed
-                .track(outcome, None, Some(&self.machine)),
+            Record::Abort(outcome) => {
+                self.databases.keys.note_abort(outcome, &self.machine);
+                self.transactions
+                    .unconfirmed
+                    .track(outcome, None, Some(&self.machine));
+            }
             Record::End(xid) => drop(self.transactions.visible.remove(xid)),
             // An older version would tell a committed attempt to abort once its outcome had expired.
             Record::Collecting(_) => self

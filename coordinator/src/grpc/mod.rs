@@ -32,6 +32,7 @@ use covenant_proto::v1::evidence_service_server::EvidenceServiceServer;
 use covenant_proto::v1::failure_service_server::FailureServiceServer;
 use covenant_proto::v1::history_service_server::HistoryServiceServer;
 use covenant_proto::v1::inventory_service_server::InventoryServiceServer;
+use covenant_proto::v1::key_service_server::KeyServiceServer;
 use covenant_proto::v1::lock_service_server::LockServiceServer;
 use covenant_proto::v1::loss_service_server::LossServiceServer;
 use covenant_proto::v1::operator_service_server::OperatorServiceServer;
@@ -59,7 +60,7 @@ use crate::{Config, Error};
 use databases::admission_service::AdmissionApi;
 use databases::database_service::DatabaseApi;
 pub(crate) use databases::local_agents::Arrivals;
-use databases::{agent_service, inventory_service, local_agents, lock_service, loss_service};
+use databases::{agent_service, inventory_service, key_service, local_agents, lock_service, loss_service};
 use feed::event_service;
 use operators::operator_service;
 use partial_messages::{Budget, MAX_UNFINISHED_BYTES, MESSAGE_TIMEOUT};
@@ -143,6 +144,7 @@ pub(crate) async fn serve(
         .add_service(reflection().build_v1alpha()?)
         .add_service(transactions)
         .add_service(LossServiceServer::new(loss_service::LossApi(handle.clone())))
+        .add_service(KeyServiceServer::new(key_service::KeyApi(handle.clone())))
         .add_service(DatabaseServiceServer::new(DatabaseApi(handle.clone())))
         .add_service(FailureServiceServer::new(DatabaseApi(handle.clone())))
         .add_service(ResourceServiceServer::new(DatabaseApi(handle.clone())))
@@ -264,6 +266,7 @@ async fn set_health(reporter: &HealthReporter, phase: Phase) {
         "covenant.v1.AgentService",
         "covenant.v1.LockService",
         "covenant.v1.LossService",
+        "covenant.v1.KeyService",
         "covenant.v1.InventoryService",
     ] {
         reporter.set_service_status(service, status).await;

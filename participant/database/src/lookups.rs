@@ -54,6 +54,15 @@ async fn look(
 ) -> Result<DatabaseEvidence, Error> {
     let ids = Vec::from_iter(xa_ids.iter().filter_map(|text| XaId::parse(text)));
     let mut evidence = DatabaseEvidence::default();
+    for key in xa_ids
+        .iter()
+        .filter_map(|text| text.strip_prefix(xa::KEY_QUESTION))
+    {
+        let (prefix, wanted) = (connection.prefix(), literal(connection, key));
+        let read = format!("SELECT k.transaction_id FROM {prefix}key k WHERE k.key = {wanted}");
+        let (key, transaction_id) = (key.to_owned(), connection.rows(&read).await?.concat().concat());
+        evidence.keys.push(UsedKey { key, transaction_id });
+    }
     if ids.is_empty() {
         return Ok(evidence);
     }
@@ -78,28 +87,33 @@ async fn look(
     Ok(evidence)
 }
 
+/// A key as SQL. Only hex digits are put into a statement.
+fn literal(connection: &Connection, key: &str) -> String {
+    let hex = String::from_iter(key.bytes().map(|byte| format!("{byte:02x}")));
+    match connection {
+        Connection::Postgres(_) => format!("convert_from(decode('{hex}', 'hex'), 'UTF8')"),
+        Connection::MySql(_) => format!("X'{hex}'"),
+    }
+}
+
 /// Each key has a statement of its own, so that none waits for the lock on another key.
 async fn correct_keys(connection: &mut Connection, lookup: &TakeLookupResponse) -> Result<(), Error> {
     let (prefix, is_postgres) = (connection.prefix(), matches!(connection, Connection::Postgres(_)));
-    // Only hex digits are put into a statement.
     let literals = |UsedKey { key, transaction_id }: &UsedKey| {
         xa::first_run(transaction_id)?;
-        let hex = String::from_iter(key.bytes().map(|byte| format!("{byte:02x}")));
-        let key = match is_postgres {
-            true => format!("convert_from(decode('{hex}', 'hex'), 'UTF8')"),
-            false => format!("X'{hex}'"),
-        };
-        Some((key, format!("'{transaction_id}'")))
+        Some((literal(connection, key), format!("'{transaction_id}'")))
     };
+    let [insert, delete] =
+        [&lookup.insert, &lookup.delete].map(|all| Vec::from_iter(all.iter().filter_map(literals)));
     let keep = match is_postgres {
         true => "ON CONFLICT DO NOTHING",
         false => "ON DUPLICATE KEY UPDATE transaction_id = transaction_id",
     };
-    for (key, id) in lookup.insert.iter().filter_map(literals) {
+    for (key, id) in insert {
         let insert = format!("INSERT INTO {prefix}key VALUES ({key}, {id}, DEFAULT) {keep}");
         connection.rows(&insert).await?;
     }
-    for (key, id) in lookup.delete.iter().filter_map(literals) {
+    for (key, id) in delete {
         let delete =
             format!("DELETE FROM {prefix}key WHERE {prefix}key.key = {key} AND transaction_id = {id}");
         connection.rows(&delete).await?;

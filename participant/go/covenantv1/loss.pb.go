@@ -1163,7 +1163,8 @@ type TakeLookupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Identifies the request in its answer; 0: none is waiting.
 	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	// Look for proofs and keys of the transactions of these branches.
+	// Look for proofs and keys of the transactions of these branches. An entry "key:KEY" asks for the row of that key.
+	// An agent that understands it always answers with the key, and with an empty transaction id if there is no row.
 	XaIds []string `protobuf:"bytes,2,rep,name=xa_ids,json=xaIds,proto3" json:"xa_ids,omitempty"`
 	// Insert these keys, unless they exist.
 	Insert []*UsedKey `protobuf:"bytes,3,rep,name=insert,proto3" json:"insert,omitempty"`

@@ -46,6 +46,9 @@ pub const LEASE_HEADER: &str = "covenant-lease-ms";
 /// What lists of databases show as the server of an XA resource. Tools recognise a resource by it.
 pub const RESOURCE_SERVER: &str = "XA resource, not proven";
 
+/// Begins an entry of a lookup that asks for a key's row. It is no XA id, so older agents skip it.
+pub const KEY_QUESTION: &str = "key:";
+
 /// The most bytes of a business key.
 pub const MAX_KEY_BYTES: usize = 255;
 

@@ -61,6 +61,8 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ("/covenant.v1.AgentService/JudgeBranch", JOIN),
     ("/covenant.v1.AgentService/GetCommittedOperation", JOIN),
     ("/covenant.v1.AgentService/Attend", JOIN),
+    ("/covenant.v1.KeyService/GetKeys", VIEW),
+    ("/covenant.v1.KeyService/FindKey", VIEW),
     ("/covenant.v1.LossService/ListLosses", VIEW),
     ("/covenant.v1.LossService/AskDatabases", VIEW),
     ("/covenant.v1.LossService/SettleLosses", ORDER),

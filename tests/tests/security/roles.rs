@@ -56,6 +56,8 @@ fn expected(path: &str) -> &'static [Role] {
         | "ListUndecidable" => &[Caller, Viewer, Operator],
         "DescribeTransaction"
         | "FindTransactions"
+        | "GetKeys"
+        | "FindKey"
         | "ListParticipants"
         | "ListReservations"
         | "ListHistory" => &[Viewer, Operator],

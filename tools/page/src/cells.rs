@@ -115,6 +115,10 @@ fn value(of: &str, column: &Column, item: &Value) -> Line {
         ("difference", "transaction_id") if cell(&item["kind"]).starts_with("SAGA_") => id("/saga"),
         ("loss", "transaction_id") if !is_sql_id(&text) => Piece::Id(text, String::new()),
         (_, "transaction_id") => id("/transaction"),
+        ("transaction", "key") => Piece::Id(
+            text,
+            href("/transactions", &[("key", value.as_str().unwrap_or_default())]),
+        ),
         (_, "saga_id") => id("/saga"),
         ("remembered", "id") | (_, "xid" | "xa_id" | "serial" | "lineage") => Piece::Id(text, String::new()),
         (_, "id" | "event_id") => id("/event"),

@@ -33,6 +33,9 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a settlement that waits asks for its next step.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// Why an XA resource is not asked.
+pub(super) const OF_RESOURCE: &str = "an XA resource keeps no proofs";
+
 pub(crate) struct LossApi(pub(crate) Handle);
 
 fn check_count(field: &str, count: usize, most: usize) -> Result<(), Status> {
@@ -94,22 +97,26 @@ impl LossService for LossApi {
                 format!("entry {at} is not an XA id of Covenant"),
             ));
         }
-        // An agent that has been away since the start is known only as a participant.
-        let names = |driver: &mut Driver| {
-            let reporting = driver.databases.agents.reports_from(None).map(|(name, _)| name);
-            Ok(BTreeSet::from_iter(
-                reporting.chain(driver.machine.away()).cloned(),
-            ))
-        };
-        let lookup = Lookup {
-            xa_ids,
-            ..Lookup::default()
-        };
-        let names = self.0.call(names).await?.into_iter();
-        let answers = join_all(names.map(|name| ask(&self.0, name, lookup.clone()))).await;
-        let databases = answers.into_iter().collect::<Result<_, _>>()?;
+        let databases = ask_all(&self.0, xa_ids).await?;
         Ok(Response::new(AskDatabasesResponse { databases }))
     }
+}
+
+pub(super) async fn ask_all(handle: &Handle, xa_ids: Vec<String>) -> Result<Vec<DatabaseEvidence>, Status> {
+    // An agent that has been away since the start is known only as a participant.
+    let names = |driver: &mut Driver| {
+        let reporting = driver.databases.agents.reports_from(None).map(|(name, _)| name);
+        Ok(BTreeSet::from_iter(
+            reporting.chain(driver.machine.away()).cloned(),
+        ))
+    };
+    let lookup = Lookup {
+        xa_ids,
+        ..Lookup::default()
+    };
+    let names = handle.call(names).await?.into_iter();
+    let answers = join_all(names.map(|name| ask(handle, name, lookup.clone()))).await;
+    answers.into_iter().collect()
 }
 
 async fn ask(handle: &Handle, name: Name, lookup: Lookup) -> Result<DatabaseEvidence, Status> {
@@ -117,7 +124,7 @@ async fn ask(handle: &Handle, name: Name, lookup: Lookup) -> Result<DatabaseEvid
     let add = move |driver: &mut Driver| {
         Ok(match driver.is_connected(&name) {
             true => Ok(driver.databases.lookups.add(name, lookup)?),
-            false if driver.machine.is_resource(&name) => Err("an XA resource keeps no proofs"),
+            false if driver.machine.is_resource(&name) => Err(OF_RESOURCE),
             false => Err("it is not connected"),
         })
     };

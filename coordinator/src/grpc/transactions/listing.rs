@@ -18,10 +18,11 @@ use crate::transactions::archive::Item;
 use crate::transactions::reply::Reported;
 
 /// The most transactions that one call looks at.
-const MAX_SCANNED: usize = 2_000;
+pub(in crate::grpc) const MAX_SCANNED: usize = 2_000;
 
 /// A transaction must match every part of the filter.
-pub(super) struct Filter {
+#[derive(Default)]
+pub(in crate::grpc) struct Filter {
     state: StateFilter,
     /// Requires a branch at this participant. The in-doubt and heuristic filters then look only at that branch.
     participant: Option<Name>,
@@ -31,6 +32,7 @@ pub(super) struct Filter {
     reason: String,
     id_prefix: String,
     id_contains: String,
+    key: Option<String>,
 }
 
 impl Filter {
@@ -50,7 +52,15 @@ impl Filter {
             reason: bounded("reason", &request.reason, MAX_REASON_CODE_BYTES)?,
             id_prefix: bounded("id_prefix", &request.id_prefix, MAX_ID_BYTES)?,
             id_contains: bounded("id_contains", &request.id_contains, MAX_ID_BYTES)?,
+            key: None,
         })
+    }
+
+    pub(in crate::grpc) fn of_key(key: String) -> Self {
+        Self {
+            key: Some(key),
+            ..Self::default()
+        }
     }
 
     fn matches(&self, Reported { view, unconfirmed }: &Reported, now: UnixMillis) -> bool {
@@ -85,7 +95,7 @@ impl Filter {
 }
 
 /// Returns one page, and the cursor of the next.
-pub(super) fn page(
+pub(in crate::grpc) fn page(
     driver: &Driver,
     filter: &Filter,
     size: usize,
@@ -104,7 +114,9 @@ pub(super) fn page(
             Cursor::Open(xid) => xid.and_then(|xid| driver.attempt(xid)),
             Cursor::Archived(index) => archived(driver, index)?.map(report),
         };
-        page.extend(found.filter(|found| filter.matches(found, now)));
+        let has_key =
+            |found: &Reported| filter.key.is_none() || driver.databases.keys.of(&found.view) == filter.key;
+        page.extend(found.filter(|found| filter.matches(found, now) && has_key(found)));
     }
     Ok((page, None))
 }

@@ -1,7 +1,7 @@
 //! Serves the callers and the participants of transactions.
 
 pub(super) mod execute_many;
-mod listing;
+pub(super) mod listing;
 pub(super) mod participant_service;
 mod submit;
 pub(super) mod transaction_service;

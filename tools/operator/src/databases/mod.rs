@@ -4,6 +4,7 @@
 //! been committed since.
 
 pub mod evidence;
+pub mod keys;
 pub mod manual;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,7 @@
 //! Shows a transaction. It always has the same keys, even if its outcome is UNKNOWN and nothing else is known.
 
+use std::sync::LazyLock;
+
 use covenant_client::{Outcome, UnixMillis, View, to_timestamp, v1};
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, Table, cell, column, joined};
@@ -27,6 +29,9 @@ pub const COLUMNS: &[Column] = &[
     column("XID", "xid").wide(),
     column("PRESUMPTION", "presumption").wide(),
 ];
+
+/// [`COLUMNS`] and the business key, for views that have asked for it.
+pub static KEYED: LazyLock<Vec<Column>> = LazyLock::new(|| [COLUMNS, &[column("KEY", "key")]].concat());
 
 /// The minimum widths of [`COLUMNS`], so that rows printed one at a time line up.
 pub const WIDTHS: [u16; 10] = [36, 11, 10, 18, 9, 8, 24, 24, 41, 58];
@@ -165,7 +170,17 @@ pub fn lacks_earlier_times(one: &v1::DescribeTransactionResponse) -> bool {
 
 /// The answer of `tx show`: the transaction, what each branch waits for, and its timeline.
 pub fn described(one: &v1::DescribeTransactionResponse, wide: bool) -> (Object, Vec<Table>) {
+    described_with_key(one, None, wide)
+}
+
+/// As [`described`], with the transaction's business key.
+pub fn described_with_key(
+    one: &v1::DescribeTransactionResponse,
+    key: Option<&str>,
+    wide: bool,
+) -> (Object, Vec<Table>) {
     let transaction = one.transaction.clone().unwrap_or_default();
+    let head = object(&transaction).with("key", key);
     let paused = text(&one.paused_by).map(|by| Object::default().with("by", by).with("why", &one.paused_why));
     let waits: Vec<_> = transaction.branches.iter().zip(&one.waits).map(wait).collect();
     let moments = one.timeline.iter().map(moment);
@@ -179,7 +194,7 @@ pub fn described(one: &v1::DescribeTransactionResponse, wide: bool) -> (Object, 
         object(&transaction).with("note", note)
     });
     let mut tables = vec![
-        Table::of(COLUMNS, [object(&transaction)], wide),
+        Table::of(&KEYED, [&head], wide),
         Table::of(PRESUMED, &presumed, wide),
         Table::of(DEADLINE, &deadline, wide),
         Table::of(PAUSED, &paused, wide),
@@ -188,7 +203,7 @@ pub fn described(one: &v1::DescribeTransactionResponse, wide: bool) -> (Object, 
     ];
     tables.retain(|table| !table.is_empty());
     let shown = Object::default()
-        .with_object("transaction", object(&transaction))
+        .with_object("transaction", head)
         .with("etag", &one.etag)
         .with("deadline", time(one.deadline))
         .with_object("paused", paused)

@@ -6,8 +6,9 @@ use covenant_client::v1::{
 use covenant_client::{TransactionPage, View};
 use covenant_kit::READ_TIMEOUT;
 use covenant_kit::table::cell;
+use covenant_operator::databases::keys::{self, Fate};
 use covenant_operator::databases::{OfTransaction, loss_warnings};
-use covenant_operator::view::transaction::{self, COLUMNS, DEADLINE, TIMELINE, WAIT};
+use covenant_operator::view::transaction::{self, COLUMNS, DEADLINE, KEYED, TIMELINE, WAIT};
 use covenant_operator::{search, states, view};
 use serde_json::{Value, json};
 
@@ -15,7 +16,7 @@ use super::{PAGE_SIZE, SEARCH_BUDGET, ask_participants, databases, nothing, sear
 use crate::admin::buttons;
 use crate::cells::{self, row};
 use crate::fields::filter;
-use crate::html::{Field, Line, Page, Piece, Section, href};
+use crate::html::{Field, Form, Line, Page, Piece, Section, href};
 use crate::visit::Visit;
 use crate::{Result, drawing};
 
@@ -55,7 +56,36 @@ async fn find(visit: &Visit, state: StateFilter, page_size: u32) -> Result<Trans
     Ok(page)
 }
 
+fn key_form(visit: &Visit) -> Section {
+    let form = Form::new(
+        "get",
+        "/transactions",
+        "Find",
+        [Field::new("key", "An application's key (order-17)")],
+    );
+    Section::new("").with(form.filled(&visit.query))
+}
+
+/// What became of a key.
+async fn of_key(visit: &Visit, key: &str) -> Result<Page> {
+    let fate = Fate::read(&visit.session.client, key).await?;
+    let tone = match fate.has_row {
+        Some(true) => "good",
+        Some(false) => "plain",
+        None => "warn",
+    };
+    let rows = fate.rows().map(|one| row("transaction", &KEYED, one));
+    let page = Page::new("Transactions")
+        .about(key)
+        .verdict(tone, fate.verdict.clone());
+    Ok(page.with(key_form(visit)).with(Section::new("").table(rows, "")))
+}
+
 pub(super) async fn list(visit: &Visit) -> Result<Page> {
+    // A key may begin or end with a space.
+    if visit.query.given("key").is_some() {
+        return of_key(visit, visit.query.get("key")).await;
+    }
     let state = visit.query.parse("state", |word| {
         StateFilter::from_str_name(&format!("STATE_FILTER_{}", word.to_uppercase().replace('-', "_")))
             .ok_or(format!("give one of {}", STATES.join(", ")))
@@ -81,14 +111,23 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
         Field::new("state", "State").one_of(STATES),
         Field::new("reason", "Abort reason"),
     ]);
+    let rows = keys::rows(&visit.session.client, &page.transactions).await?;
     let found = Section::new("").table(
-        page.transactions.iter().map(shown),
+        rows.iter().map(|one| row("transaction", &KEYED, one)),
         nothing(&page.next_page_token, "No transaction matches."),
     );
+    let mut links = visit.paging(&page.next_page_token);
+    if let Some(text) = visit.query.given("q").filter(|_| rows.is_empty()) {
+        links = links.and(Piece::link(
+            "Look for it as a key",
+            href("/transactions", &[("key", text)]),
+        ));
+    }
     Ok(Page::new("Transactions")
         .with(search_form(visit, fields))
+        .with(key_form(visit))
         .with(Section::new("With exactly this id").table(exact.iter().map(shown), ""))
-        .with(found.links(visit.paging(&page.next_page_token))))
+        .with(found.links(links)))
 }
 
 /// Whom an unfinished transaction waits for, and how it ends if nobody acts.
@@ -126,7 +165,11 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         seen.transaction.clone().unwrap_or_default(),
         transaction::described(&seen, false).0,
     );
-    let item = json!(transaction::object(&one));
+    let key = keys::of(&visit.session.client, std::slice::from_ref(&one))
+        .await?
+        .pop()
+        .flatten();
+    let item = json!(transaction::object(&one).with("key", key));
     let found = OfTransaction::read(&visit.session.client, id, &seen).await?;
     let in_databases = databases::of_transaction(visit, &found);
     let lost = loss_warnings(&visit.session.client, id).await?;
@@ -169,7 +212,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         .with(in_databases)
         .with(databases::committed(&found))
         .with(timeline)
-        .with(Section::new("Details").with(cells::facts("transaction", &COLUMNS[1..], item)))
+        .with(Section::new("Details").with(cells::facts("transaction", &KEYED[1..], item)))
         .with(
             Section::new("History").table(
                 shown
@@ -225,7 +268,11 @@ fn head(
     }
     let paused = (!seen.paused_by.is_empty())
         .then(|| format!("{} paused its retries: {}", seen.paused_by, seen.paused_why));
+    let key = item["key"]
+        .as_str()
+        .map(|_| format!("Its key is {}.", cell(&item["key"])));
     let notes = [
+        key.unwrap_or_default(),
         outlook(one),
         one.detail.clone(),
         cell(&item["reason_detail"]),

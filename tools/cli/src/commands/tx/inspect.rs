@@ -1,7 +1,8 @@
 //! `covenant tx get`, `show`, `list` and `watch`: the verbs that only read.
 
 use clap::builder::NonEmptyStringValueParser;
-use covenant_client::{Error, Outcome, UnixMillis};
+use covenant_client::{Error, Outcome, UnixMillis, View};
+use covenant_operator::databases::keys::{self, Fate};
 use covenant_operator::databases::{OfTransaction, loss_warnings};
 
 use super::filter::{self, FilterArgs, State};
@@ -11,7 +12,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, Reader, Table, say};
 use crate::stop::{Stop, unless_stopped};
 use crate::view::in_doubt::{held, holds_text};
-use crate::view::transaction::{self, COLUMNS, WIDTHS};
+use crate::view::transaction::{self, COLUMNS, KEYED, WIDTHS};
 use crate::view::{database, tree};
 use crate::{parse, reconnect};
 
@@ -80,8 +81,12 @@ pub(super) async fn get(args: GetArgs) -> Result<Exit, Failure> {
 #[command(after_help = "\
 Exit codes:
   0   shown
-  3   the id is not known
+  3   the id or the key is not known
   4   the server was not reached
+  7   nothing is known about the key, and a database could not be asked
+
+--key asks the databases for the key's row. So it also finds a commit that used one database, or whose outcome
+has expired. It shows the transaction that took effect, or else the latest. `tx list --key` shows all of them.
 
 HELD-FOR is how long a branch has held the resources that it needs to commit. ATTEMPTS is how many times it
 was sent COMMIT since the coordinator started, and is `-` once it is finished. LAST-ERROR is how the
@@ -97,23 +102,54 @@ WHAT-COMMITTED (`tree` in JSON) draws the nested transactions and the calls to o
 of the commit, as the application recorded them. Those that were aborted are not in it.
 
 Examples:
-  covenant tx show T100
+  covenant tx show --key order-17
   covenant tx show T100 -o json")]
 pub(crate) struct ShowArgs {
     /// The transaction's id.
-    #[arg(value_name = "ID", value_parser = parse::transaction_id)]
-    id: String,
+    #[arg(value_name = "ID", value_parser = parse::transaction_id, required_unless_present = "key")]
+    id: Option<String>,
+    /// Find the transaction by the key that its application gave it.
+    #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new(), conflicts_with = "id")]
+    key: Option<String>,
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
     output: Output,
 }
 
+/// Says what became of the key, or fails if no transaction with it is known.
+fn first_of(fate: &Fate) -> Result<&View, Failure> {
+    let (exit, code) = match fate.has_row {
+        Some(_) => (Exit::NotFound, "NOT_FOUND"),
+        None => (Exit::Unknown, "DATABASE_UNAVAILABLE"),
+    };
+    let first = fate.transactions.first().inspect(|_| say(&fate.verdict));
+    first.ok_or_else(|| Failure::new(exit, code, &fate.verdict))
+}
+
 pub(super) async fn show(args: ShowArgs) -> Result<Exit, Failure> {
     let (client, is_wide) = (args.endpoint.client()?, args.output.is_wide());
-    let answer = client.operators().describe(&args.id, READ_TIMEOUT).await?;
-    let in_databases = OfTransaction::read(&client, &args.id, &answer).await?;
-    let (shown, mut tables) = transaction::described(&answer, is_wide);
+    let by_key = match &args.key {
+        Some(key) => Some(first_of(&Fate::read(&client, key).await?)?.clone()),
+        None => None,
+    };
+    let id = by_key.as_ref().map(|one| one.transaction_id.clone());
+    let id = id.or(args.id).unwrap_or_default();
+    let mut answer = client.operators().describe(&id, READ_TIMEOUT).await?;
+    let in_databases = OfTransaction::read(&client, &id, &answer).await?;
+    let is_known = by_key.is_some()
+        || answer
+            .transaction
+            .as_ref()
+            .is_some_and(|known| known.xid.is_some());
+    if let Some(unrecorded) = by_key.filter(|one| one.xid.is_none()) {
+        answer.transaction = Some(unrecorded);
+    }
+    let key = args.key.or(keys::of(&client, answer.transaction.as_slice())
+        .await?
+        .pop()
+        .flatten());
+    let (shown, mut tables) = transaction::described_with_key(&answer, key.as_deref(), is_wide);
     let rows = in_databases.rows();
     tables.extend((!rows.is_empty()).then(|| Table::of(database::BRANCHES, &rows, is_wide)));
     tables.extend(in_databases.tree.as_ref().map(tree::table));
@@ -122,14 +158,24 @@ pub(super) async fn show(args: ShowArgs) -> Result<Exit, Failure> {
         .with_object("tree", in_databases.tree.as_ref().map(tree::object));
     args.output.one(&shown, |_| tables)?;
     in_databases.tree_note().iter().for_each(|note| say(note));
-    for warning in [loss_warnings(&client, &args.id).await?, in_databases.warnings()].concat() {
+    for warning in [loss_warnings(&client, &id).await?, in_databases.warnings()].concat() {
         say(&format!("warning: {warning}"));
     }
-    let is_known = answer.transaction.is_some_and(|known| known.xid.is_some());
-    if !is_known && covenant_agent::xa::first_run(&args.id).is_some() {
+    if !is_known && covenant_agent::xa::first_run(&id).is_some() {
         say(&format!(
-            "A transaction with its own SQL is known here only from its commit on. `covenant waits {}` shows its lock waits and deadlocks.",
-            args.id
+            "A transaction with its own SQL is known here only from its commit on. `covenant waits {id}` shows its lock waits and deadlocks."
+        ));
+    } else if !is_known
+        && !client
+            .operators()
+            .databases(READ_TIMEOUT)
+            .await
+            .unwrap_or_default()
+            .is_empty()
+    {
+        let (key, endpoint) = (parse::option("--key", &id), args.endpoint.to_option());
+        say(&format!(
+            "If that is an application's key:\nnext: covenant tx show {key}{endpoint}"
         ));
     }
     Ok(if is_known { Exit::Done } else { Exit::NotFound })
@@ -139,7 +185,11 @@ pub(super) async fn show(args: ShowArgs) -> Result<Exit, Failure> {
 #[command(after_help = "\
 `covenant status` shows how many transactions are in each state.
 
+KEY is the key that an application gave to a transaction over its own SQL. The role caller does not see it. The
+key of an abort is forgotten at a restart or a takeover, and after 10,000 further aborts.
+
 Examples:
+  covenant tx list --key order-17
   covenant tx list --state in-doubt --participant ledger-b --older-than 5m
   covenant tx list --reason INSUFFICIENT_FUNDS --id-prefix order-
   covenant tx list --page-size 10 -o jsonl")]
@@ -151,6 +201,10 @@ pub(crate) struct ListArgs {
     /// code.
     #[arg(long, value_name = "CODE", value_parser = NonEmptyStringValueParser::new())]
     reason: Option<String>,
+    /// Only those with exactly this key. The databases are asked too, as by `tx show --key`.
+    #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new(),
+        conflicts_with_all = ["state", "reason", "FilterArgs", "page_token"])]
+    key: Option<String>,
     #[command(flatten)]
     filter: FilterArgs,
     #[command(flatten)]
@@ -163,6 +217,11 @@ pub(crate) struct ListArgs {
 
 pub(super) async fn list(args: ListArgs) -> Result<Exit, Failure> {
     let client = args.endpoint.client()?;
+    if let Some(key) = &args.key {
+        let fate = Fate::read(&client, key).await?;
+        say(&fate.verdict);
+        return args.output.rows("transactions", &KEYED, fate.rows(), "");
+    }
     let reason = args.reason.unwrap_or_default();
     let mut request = args.filter.request(args.state);
     request.reason.clone_from(&reason);
@@ -174,9 +233,9 @@ pub(super) async fn list(args: ListArgs) -> Result<Exit, Failure> {
             "no matching transaction was aborted with {reason}; `covenant explain` lists the codes"
         ));
     }
-    let rows = page.transactions.iter().map(transaction::object);
+    let rows = keys::rows(&client, &page.transactions).await?;
     args.output
-        .rows("transactions", COLUMNS, rows, &page.next_page_token)
+        .rows("transactions", &KEYED, rows, &page.next_page_token)
 }
 
 #[derive(clap::Args)]
