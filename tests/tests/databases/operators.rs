@@ -1,6 +1,7 @@
 //! What operators see of branches in databases, in the command and on the page, and how they settle them.
 
 mod children;
+mod keys;
 mod page;
 mod reconcile;
 mod resources;

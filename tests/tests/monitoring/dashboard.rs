@@ -1,6 +1,8 @@
 //! The dashboard: every query shows something of a cluster that runs.
 
 use covenant_tests::databases::{Database, Manual, ORDERS};
+use covenant_tests::etcd::Etcd;
+use covenant_tests::machine::start;
 use covenant_tests::prelude::*;
 use covenant_tests::prometheus::Prometheus;
 
@@ -47,7 +49,11 @@ async fn every_query_of_the_dashboard_has_an_answer() -> Result<()> {
     let url = format!("https://{}/metrics", ready.text("metrics_listen")?);
     let curl = program("curl --fail --noproxy * --cacert pki/ca.crt --oauth2-bearer wrong");
     curl.arg(url).dir(cluster.directory()).exits(22).await?;
-    let prometheus = Prometheus::watching_with(&cluster, &[ready.text("metrics_listen")?]).await?;
+    let etcd = Etcd::start(1, "").await?;
+    let on_etcd = "serve --init --data-dir on-etcd --listen 127.0.0.1:0 --metrics-listen 127.0.0.1:0 --log";
+    let (_member, member) = start(covenant(on_etcd).arg(etcd.url()).dir(cluster.directory())).await?;
+    let others = [ready.text("metrics_listen")?, member.text("metrics_listen")?];
+    let prometheus = Prometheus::watching_with(&cluster, &others).await?;
     cluster.commits(&Transfer::new("before", 1)).await?;
     let consumer = covenant_client::v1::SubscribeRequest {
         consumer: "idle".into(),

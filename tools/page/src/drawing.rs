@@ -126,12 +126,14 @@ pub(crate) fn transaction(seen: &v1::DescribeTransactionResponse, one: &v1::Tran
         .and_then(from_timestamp));
     let committed =
         durable.filter(|_| one.outcome() == v1::Outcome::Committed && (is_committing || ended.is_some()));
+    // What is over must not read like something that an operator should look at.
+    let wait = |end: Option<UnixMillis>| if end.is_some() { "waited" } else { "waiting" };
     let own = [
         span(
             at(Executed, ""),
             decided.or(ended),
             "busy",
-            &format!("waiting for the vote of {}", slowest(Voted)),
+            &format!("{} for the vote of {}", wait(decided.or(ended)), slowest(Voted)),
         ),
         span(
             decided.filter(|_| !seen.timeline_is_partial),
@@ -142,8 +144,8 @@ pub(crate) fn transaction(seen: &v1::DescribeTransactionResponse, one: &v1::Tran
         span(
             committed,
             ended,
-            "warn",
-            &format!("waiting for {} to acknowledge", slowest(Acknowledged)),
+            if ended.is_some() { "good" } else { "warn" },
+            &format!("{} for {} to acknowledge", wait(ended), slowest(Acknowledged)),
         ),
     ];
     let mut lanes = vec![("Coordinator".to_owned(), own.into_iter().flatten().collect())];
@@ -163,7 +165,7 @@ pub(crate) fn transaction(seen: &v1::DescribeTransactionResponse, one: &v1::Tran
                 voted.filter(|_| holds),
                 durable.or(ended),
                 "plain",
-                "holding, waiting for the decision",
+                "holding until the decision",
             ),
             span(
                 committed.filter(|_| is_open || acknowledged.is_some()),

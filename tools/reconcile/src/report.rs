@@ -95,7 +95,7 @@ impl Skipped {
     }
 }
 
-/// What the databases' agents have reported; [`Report::tables`] describes each count.
+/// What the databases' agents have reported; [`Report::counts`] describes each count.
 #[derive(Default, Serialize)]
 pub(crate) struct DatabaseCounts {
     pub(crate) databases: u64,
@@ -103,7 +103,7 @@ pub(crate) struct DatabaseCounts {
     pub(crate) foreign: u64,
 }
 
-/// What the comparison of sagas has seen; [`Report::tables`] describes each count.
+/// What the comparison of sagas has seen; [`Report::counts`] describes each count.
 #[derive(Default, Serialize)]
 pub(crate) struct SagaCounts {
     pub(crate) sagas: u64,
@@ -112,7 +112,7 @@ pub(crate) struct SagaCounts {
     pub(crate) not_comparable: u64,
 }
 
-/// What the comparison of events has seen; [`Report::tables`] describes each count.
+/// What the comparison of events has seen; [`Report::counts`] describes each count.
 #[derive(Default, Serialize)]
 pub(crate) struct EventCounts {
     pub(crate) transfers: u64,
@@ -156,9 +156,9 @@ impl Report {
         affected::csv(&self.affected)
     }
 
-    /// The report as tables: the differences, the affected transactions, the counts, and the oldest branches that were skipped.
-    pub fn tables(&self) -> Vec<Table> {
-        let mut table = Table::new(&["COMPARED", "COUNT"]).right(&[1]);
+    /// What was compared, and how much of each.
+    #[must_use]
+    pub fn counts(&self) -> Vec<(&'static str, u64)> {
         let mut counts = vec![
             ("committed transactions", self.transactions),
             ("effects at ledgers", self.effects),
@@ -207,7 +207,13 @@ impl Report {
         if let count @ 1.. = self.skipped.count {
             counts.push(("not compared: prepared, and too young to judge", count));
         }
-        for (what, count) in counts {
+        counts
+    }
+
+    /// The report as tables: the differences, the affected transactions, the counts, and the oldest branches that were skipped.
+    pub fn tables(&self) -> Vec<Table> {
+        let mut table = Table::new(&["COMPARED", "COUNT"]).right(&[1]);
+        for (what, count) in self.counts() {
             table.row(vec![what.to_owned(), count.to_string()]);
         }
         let mut tables = vec![Table::of(DIFFERENCES, &self.differences, false), table];

@@ -11,7 +11,7 @@ use super::{PAGE_SIZE, ask_participants, losses, needs, per_participant, whole, 
 use crate::admin::buttons;
 use crate::audit::{count_entries, entries};
 use crate::cells::{facts, row, row_with};
-use crate::html::{Field, Form, Line, Page, Piece, Section, capital};
+use crate::html::{Block, Field, Form, Line, Page, Piece, Section, capital};
 use crate::ledgers::compare_books;
 use crate::visit::Visit;
 use crate::{Result, runbook};
@@ -151,7 +151,9 @@ pub(super) async fn books(visit: &Visit) -> Result<Page> {
     let form = Form::new("get", "/books", "Compare", [since])
         .hidden("run", "yes")
         .filled(&visit.query);
-    let form = Section::new("").text("This compares the ledgers with what the coordinator decided. It changes nothing, and may take a while. Amounts here are in minor units: 150 is 1.50.").with(form);
+    let form = Section::new("")
+        .text("This compares the databases and ledgers with what the coordinator decided. It changes nothing, and may take a while.")
+        .text("An agent checks each commit in its database when it happens, so only their findings are read here. Ledgers are compared transaction by transaction, in minor units: 150 is 1.50.").with(form);
     let page = Page::new("Books").with(form.links(runbook::link("Compare the books")));
     if visit.query.given("run").is_none() {
         return Ok(page);
@@ -195,15 +197,12 @@ pub(super) async fn books(visit: &Visit) -> Result<Page> {
         ),
     };
     let compared = Section::new("Compared").text(&format!("Only these ledgers and databases: {ledgers}."));
-    let counts = [
-        column("COMMITTED-TRANSACTIONS", "transactions"),
-        column("EFFECTS", "effects"),
-        column("EFFECTS-WITHOUT-A-KNOWN-DECISION", "untold"),
-    ];
+    let counts = report.counts().into_iter();
+    let counts = counts.map(|(what, count)| (capital(what), Line::from(&*count.to_string())));
     Ok(page
         .with(Section::new("Differences").table(rows, ""))
         .with(losses::affected(visit, &report)?)
-        .with(compared.with(facts("", &counts, &report))))
+        .with(compared.with(Block::Facts(counts.collect()))))
 }
 
 pub(super) fn states() -> Page {

@@ -20,6 +20,9 @@ use crate::html::{Field, Form, Line, Page, Piece, Section, href};
 use crate::visit::Visit;
 use crate::{Result, drawing};
 
+/// A commit that is younger than this does not suggest a participant in trouble.
+const USUAL_COMMIT_MS: u64 = 2_000;
+
 const STATES: &[&str] = &[
     "in-progress",
     "committing",
@@ -145,6 +148,12 @@ pub(super) fn outlook(one: &View) -> String {
             format!(
                 "Waits for the vote of {names}. Without that vote, the transaction aborts by itself at its deadline."
             )
+        }
+        // With an early answer, this is how every commit looks until its proofs have been read.
+        TransactionState::Committing
+            if view::age_ms(one.decided).is_some_and(|age| age < USUAL_COMMIT_MS) =>
+        {
+            format!("Committed a moment ago. The confirmation of {names} is on its way.")
         }
         TransactionState::Committing => {
             format!("Committed. It finishes when {names} can answer again, unless retries are paused.")
