@@ -37,6 +37,13 @@ async fn debian(built: &Path) -> Result<()> {
           sed -i 's|^#LEDGER_STORE|LEDGER_STORE|; s|postgresql:.*|{database}\&password=secret|' etc/covenant/ledger-b.env"
     );
     machine.run(&install).await?;
+    let private = "test $(stat -c %a etc/covenant/coordinator.env) = 600; grep ^covenant: etc/passwd";
+    machine.run(private).await?;
+    let upgrade = format!(
+        "chmod 644 etc/covenant/coordinator.env; {dpkg} --install {built:?}/covenant_*.deb
+         test $(stat -c %a etc/covenant/coordinator.env) = 640"
+    );
+    machine.run(&upgrade).await?;
     // As after an upgrade: the new units, without tls.env or credentials.
     let clear = machine.start_units("usr").await?;
     machine.transfers("http://127.0.0.1:7400").await?;

@@ -96,8 +96,14 @@ pub fn warning() -> Option<String> {
 
 /// Hides the secrets in the arguments and the environment, and turns core dumps off. Call it first in `main`.
 pub fn protect() {
-    let values = std::env::args_os().chain(std::env::vars_os().map(|(_, value)| value));
-    values.for_each(|value| hide(&value.to_string_lossy()));
+    std::env::args_os().for_each(|word| hide(&word.to_string_lossy()));
+    for (name, value) in std::env::vars_os() {
+        match value.to_string_lossy() {
+            // Taken as one URL, everything between the first login and the last would be a password.
+            list if name == "COVENANT_DATABASES" => list.split_whitespace().for_each(hide),
+            value => hide(&value),
+        }
+    }
     if std::env::var(CORE_DUMPS).is_ok_and(|value| value == "true") {
         return;
     }
