@@ -31,6 +31,7 @@ pub mod partial_calls;
 pub mod postgres;
 pub mod power;
 pub mod process;
+pub mod production;
 pub mod prometheus;
 pub mod python;
 pub mod relay;

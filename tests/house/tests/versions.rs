@@ -7,7 +7,7 @@ use crate::{repository, sources};
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The ending of a file's path, and what stands before a version of ours in such a file. White space does not count.
-const PLACES: [(&str, &str); 9] = [
+const PLACES: [(&str, &str); 11] = [
     ("pom.xml", "covenant-parent</artifactId><version>"),
     ("pom.xml", "covenant-spring-boot-starter</artifactId><version>"),
     (".md", "covenant-spring-boot-starter</artifactId><version>"),
@@ -17,6 +17,8 @@ const PLACES: [(&str, &str); 9] = [
     ("compose.yaml", "image:covenant:"),
     ("kubernetes.yaml", "image:covenant:"),
     ("Containerfile", "-tcovenant:"),
+    ("Chart.yaml", "version:"),
+    ("Chart.yaml", "appVersion:"),
 ];
 
 #[test]

@@ -16,6 +16,7 @@ mod leftovers;
 mod locks;
 mod losses;
 mod operators;
+mod production;
 mod python;
 mod restores;
 mod rust;

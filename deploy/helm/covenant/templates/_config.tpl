@@ -1,0 +1,55 @@
+{{/* Nested values as TOML with dotted keys. toToml would write whole numbers as floats. Takes (list PREFIX VALUES). */}}
+{{- define "covenant.toml" -}}
+{{- $prefix := first . -}}
+{{- range $key, $value := last . -}}
+{{- $path := print $prefix (ternary $key (quote $key) (regexMatch "^[A-Za-z0-9_-]+$" $key)) -}}
+{{- if kindIs "map" $value -}}
+{{ include "covenant.toml" (list (print $path ".") $value) }}
+{{- else -}}
+{{ $path }} = {{ toJson $value }}{{ "\n" }}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/* Takes a value `databases`. */}}
+{{- define "covenant.databases" -}}
+{{- range $name, $one := . -}}
+{{- $file := printf "/databases/%s/%s" $name ($one.key | default (ternary "password" "url" (hasKey $one "url"))) -}}
+{{- $table := ternary (dict "url" $one.url "password_file" $file) (dict "url_file" $file) (hasKey $one "url") -}}
+{{ include "covenant.toml" (list "databases." (dict $name $table)) }}
+{{- end -}}
+{{- end }}
+
+{{/* The value `databases` for the dumps, as JSON. */}}
+{{- define "covenant.backupDatabases" -}}
+{{- $all := deepCopy .Values.databases -}}
+{{- range $name, $one := .Values.backup.databases -}}
+{{- if not (hasKey $all $name) }}{{ fail (printf "backup.databases has %s, and databases does not" $name) }}{{ end -}}
+{{- $_ := set $all $name $one -}}
+{{- end -}}
+{{ toJson $all }}
+{{- end }}
+
+{{/*
+The coordinators' file. It is the same at an installation and at every upgrade: with init = "once", the databases say
+whether a log may be created.
+*/}}
+{{- define "covenant.config" -}}
+{{- $_ := required "name at least one database in `databases`" (keys .Values.databases | first) -}}
+{{- $config := dict "name" "{host}" "data_dir" "/data/log" "init" "once" "tls_dir" "/tls" "log_format" "json" -}}
+{{- $_ = merge $config (dict "listen" "0.0.0.0:7400" "metrics_listen" "0.0.0.0:7401") -}}
+{{- if .Values.tls.certManager }}{{ $_ = set $config "access_file" "/etc/covenant/access" }}{{ end -}}
+{{- $log := include "covenant.log" . -}}
+{{- if ne $log "volume" -}}
+{{- $etcd := dict "url" $log "advertise" (printf "https://{host}.%s:7400" (include "covenant.domain" .)) "compact" false -}}
+{{- if not .Values.etcd.url -}}
+{{- $_ = merge $etcd (dict "tls_dir" "/tls" "quota_bytes" 2147483648) -}}
+{{- else -}}
+{{- if .Values.etcd.tlsSecret }}{{ $_ = set $etcd "tls_dir" "/etcd/tls" }}{{ end -}}
+{{- if .Values.etcd.passwordSecret }}{{ $_ = merge $etcd (dict "user" .Values.etcd.user "password_file" "/etcd/login/password") }}{{ end -}}
+{{- end -}}
+{{- $_ = set $config "etcd" $etcd -}}
+{{- end -}}
+{{ include "covenant.toml" (list "" (mergeOverwrite $config (deepCopy .Values.config))) -}}
+{{ include "covenant.databases" .Values.databases -}}
+{{- end }}

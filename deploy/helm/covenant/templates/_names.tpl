@@ -1,0 +1,71 @@
+{{/* Short enough for the names that Kubernetes derives from those of a CronJob and a StatefulSet. */}}
+{{- define "covenant.name" -}}
+{{- $name := ternary .Release.Name (print .Release.Name "-covenant") (contains "covenant" .Release.Name) -}}
+{{- if gt (len $name) 45 }}{{ fail "give the release a shorter name: at most 45 characters with -covenant" }}{{ end -}}
+{{- $name -}}
+{{- end }}
+
+{{/* The host name at which applications reach the coordinators. */}}
+{{- define "covenant.host" -}}
+{{ include "covenant.name" . }}.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* The domain of the pods of the coordinators and of etcd. */}}
+{{- define "covenant.domain" -}}
+{{ include "covenant.name" . }}-members.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* Where the log is: "volume", or its URL on etcd. */}}
+{{- define "covenant.log" -}}
+{{- if .Values.etcd.url -}}
+{{ .Values.etcd.url }}
+{{- else if .Values.highAvailability -}}
+etcd://
+{{- range $at := until 3 }}{{ if $at }},{{ end }}{{ include "covenant.name" $ }}-etcd-{{ $at }}.{{ include "covenant.domain" $ }}:2379{{ end -}}
+/{{ .Values.etcd.prefix }}
+{{- else -}}
+volume
+{{- end -}}
+{{- end }}
+
+{{- define "covenant.replicas" -}}
+{{ ternary 1 (int .Values.replicas) (eq (include "covenant.log" .) "volume") }}
+{{- end }}
+
+{{/* The URLs of all coordinators, with which a client finds a new owner fastest. */}}
+{{- define "covenant.endpoint" -}}
+{{- range $at := until (int (include "covenant.replicas" .)) -}}
+{{ if $at }},{{ end }}https://{{ include "covenant.name" $ }}-{{ $at }}.{{ include "covenant.domain" $ }}:7400
+{{- end -}}
+{{- end }}
+
+{{/* The Secret with the credentials of a role. Takes (list $ ROLE). */}}
+{{- define "covenant.secret" -}}
+{{- $ := first . -}}
+{{ get $.Values.tls.secrets (last .) | default (printf "%s-%s" (include "covenant.name" $) (last .)) }}
+{{- end }}
+
+{{/* Takes (list $ SUFFIX). */}}
+{{- define "covenant.image" -}}
+{{- $ := first . -}}
+{{- $repository := required "set image.repository to where you have pushed the image" $.Values.image.repository -}}
+{{ $repository | default "covenant" }}:{{ $.Values.image.tag | default $.Chart.AppVersion }}{{ last . }}
+{{- end }}
+
+{{/* The labels that never change. Takes (list $ COMPONENT). */}}
+{{- define "covenant.selector" -}}
+app.kubernetes.io/name: covenant
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{/* Takes (list $ SUFFIX COMPONENT). */}}
+{{- define "covenant.metadata" -}}
+{{- $ := first . -}}
+name: {{ include "covenant.name" $ }}{{ index . 1 }}
+namespace: {{ $.Release.Namespace | quote }}
+labels:
+  {{- include "covenant.selector" . | nindent 2 }}
+  app.kubernetes.io/version: {{ $.Chart.AppVersion | quote }}
+  app.kubernetes.io/managed-by: {{ $.Release.Service }}
+{{- end }}

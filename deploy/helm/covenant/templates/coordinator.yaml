@@ -1,0 +1,58 @@
+{{- $files := include "covenant.files" (list . "coordinator" .Values.databases) | fromYamlArray -}}
+{{- range $name, $secret := dict "tls" .Values.etcd.tlsSecret "login" .Values.etcd.passwordSecret -}}
+{{- if $secret -}}
+{{- $volume := include "covenant.secretVolume" (list (print "etcd-" $name) $secret) | fromYaml -}}
+{{- $files = append $files (dict "path" (print "/etcd/" $name) "volume" $volume) -}}
+{{- end -}}
+{{- end -}}
+{{- if .Values.maintenance }}{{ $files = concat $files (include "covenant.backupFiles" . | fromYamlArray) }}{{ end -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {{- include "covenant.metadata" (list . "" "coordinator") | nindent 2 }}
+spec:
+  serviceName: {{ include "covenant.name" . }}-members
+  replicas: {{ ternary 1 (include "covenant.replicas" .) .Values.maintenance }}
+  # A member that has lost its volume waits for a copy from another, so no pod may wait for the one before it.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "covenant.selector" (list . "coordinator") | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "covenant.selector" (list . "coordinator") | nindent 8 }}
+      annotations: {{ merge (dict "checksum/config" (include "covenant.config" . | sha256sum)) .Values.podAnnotations | toJson }}
+    spec:
+      {{- include "covenant.pod" (list . "coordinator") | nindent 6 }}
+      # A coordinator exits at most 5 s after its drain.
+      terminationGracePeriodSeconds: {{ add 10 (div (add 999 (dig "sessions" "drain_ms" 10000 .Values.config)) 1000) }}
+      containers:
+        - name: covenant
+          {{- include "covenant.container" (list . (ternary "-tools" "" .Values.maintenance)) | nindent 10 }}
+          {{- if .Values.maintenance }}
+          command: [sleep, infinity]
+          {{- else }}
+          args: [serve]
+          startupProbe: { httpGet: { scheme: HTTPS, port: metrics, path: /livez }, periodSeconds: 2, failureThreshold: 60 }
+          livenessProbe: { httpGet: { scheme: HTTPS, port: metrics, path: /livez }, timeoutSeconds: 5 }
+          readinessProbe: { httpGet: { scheme: HTTPS, port: metrics, path: /readyz }, timeoutSeconds: 5, periodSeconds: 5 }
+          {{- end }}
+          env:
+            - { name: COVENANT_CONFIG, value: /etc/covenant/covenant.toml }
+            {{- range .Values.env }}
+            - {{ toJson . }}
+            {{- end }}
+          ports: [{ name: api, containerPort: 7400 }, { name: metrics, containerPort: 7401 }]
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            {{- include "covenant.mounts" $files | trim | nindent 12 }}
+            {{- range .Values.volumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+      volumes:
+        {{- include "covenant.volumes" $files | trim | nindent 8 }}
+        {{- range .Values.volumes }}
+        - {{ toJson . }}
+        {{- end }}
+  volumeClaimTemplates: {{- include "covenant.claim" .Values.storage | nindent 4 }}
+---
+{{ include "covenant.budget" (list . "" "coordinator") }}

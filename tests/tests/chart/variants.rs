@@ -1,0 +1,127 @@
+//! Each variant of the chart is valid, and wrong values are refused.
+
+use covenant_tests::prelude::*;
+use covenant_tests::production::blocks;
+use serde_json::json;
+
+use crate::api::{Api, CHART};
+
+const LEAST: &str = "--set image.repository=example/covenant --set databases.orders.secret=orders";
+
+const OPTIONS: &str =
+    "--set page.enabled=true,alerts.enabled=true,alerts.labels.release=ours,backup.claim=backups";
+
+const APPLY: &str = "kubectl apply --dry-run=server --validate=strict --warnings-as-errors -f";
+
+/// Returns the kind and the name of each object.
+async fn is_accepted(api: &Api, flags: &str) -> Result<String> {
+    let script = format!(
+        "helm lint --strict {CHART} {LEAST} {flags} >&2
+         helm template covenant {CHART} -n shop {LEAST} {flags} >all.yaml
+         {APPLY} all.yaml -o json"
+    );
+    let objects = api.run(&script).await?.json()?;
+    // For the other kinds, Pod Security only warns.
+    let templates = objects.list("items")?.iter().filter_map(|one| {
+        let template = one.at("spec.template").or(one.at("spec.jobTemplate.spec.template")).ok()?;
+        let mut spec = template["spec"].clone();
+        if one["kind"] == "StatefulSet" {
+            spec["volumes"].as_array_mut()?.push(json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}}));
+        }
+        Some(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": one["metadata"]["name"]}, "spec": spec}))
+    });
+    let pods = json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(templates)});
+    std::fs::write(api.path("pods.json"), pods.to_string())?;
+    api.run(&format!("{APPLY} pods.json")).await?;
+    let name = |one: &Value| Ok(format!("{}/{} ", one.text("kind")?, one.text("metadata.name")?));
+    objects.list("items")?.iter().map(name).collect()
+}
+
+#[tokio::test]
+async fn the_api_server_accepts_each_variant_and_helm_refuses_wrong_values() -> Result<()> {
+    let api = Api::start().await?;
+    api.run(&format!("helm lint --strict {CHART}")).await?;
+    let existing = "--set etcd.url=etcd://e1/shop,etcd.tlsSecret=etcd,etcd.passwordSecret=login";
+    let own_issuer = "--set tls.certManager=true,tls.issuerRef.name=ours,tls.issuerRef.kind=ClusterIssuer";
+    let placed = "--set nodeSelector.disk=ssd,podAnnotations.a=b,image.pullSecrets={login},storage.className=fast \
+        --set podSecurityContext.runAsUser=null,backup.databases.orders.secret=reader,env[0].name=A,env[0].value=b \
+        --set volumes[0].name=more,volumes[0].secret.secretName=more,volumeMounts[0].name=more,volumeMounts[0].mountPath=/more";
+    for (flags, has, lacks) in [
+        (String::new(), "PodDisruptionBudget/covenant ", "etcd"),
+        (
+            format!("--set highAvailability=true {OPTIONS}"),
+            "StatefulSet/covenant-etcd",
+            "Certificate",
+        ),
+        (
+            format!("{existing} {OPTIONS} {placed}"),
+            "CronJob/covenant-backup",
+            "etcd",
+        ),
+        (
+            format!("--set tls.certManager=true,highAvailability=true {OPTIONS}"),
+            "Issuer/covenant ",
+            "none",
+        ),
+        (
+            own_issuer.to_owned(),
+            "Certificate/covenant-coordinator",
+            "Issuer",
+        ),
+        (
+            format!("--set maintenance=true {OPTIONS}"),
+            "PrometheusRule/covenant",
+            "etcd",
+        ),
+    ] {
+        let objects = is_accepted(&api, &flags).await?;
+        ensure!(
+            objects.contains(has) && !objects.contains(lacks),
+            "{flags}: {objects}"
+        );
+    }
+    std::fs::write(
+        api.path("shop.yaml"),
+        blocks("### Use cert-manager", "yaml")?.concat(),
+    )?;
+    api.run(&format!("{APPLY} shop.yaml")).await?;
+
+    // The checks can fail.
+    for (change, says) in [
+        ("s/runAsNonRoot: true/runAsNonRoot: false/", "PodSecurity"),
+        ("s/podManagementPolicy/policy/", "unknown field"),
+        ("s/podMetricsEndpoints/endpoints/", "unknown field"),
+    ] {
+        api.sh(&format!("sed '{change}' all.yaml | {APPLY} -"))
+            .exits(1)
+            .await?
+            .says(&[says])?;
+    }
+    for (flags, says) in [
+        (
+            "--set image.repository=example/covenant".to_owned(),
+            "at least one database",
+        ),
+        (
+            "--set databases.orders.secret=orders".to_owned(),
+            "image.repository",
+        ),
+        (format!("{LEAST} --set highAvailabilty=true"), "highAvailabilty"),
+        (
+            format!("{LEAST} --set databases.orders.url=mysql://shop:secret@db/orders"),
+            "/databases/orders/url",
+        ),
+        (format!("{LEAST} --set config.init=always"), "init"),
+        (format!("{LEAST} --set config.etcd.create=true"), "create"),
+        (
+            format!("{LEAST} --set backup.databases.other.secret=a"),
+            "databases does not",
+        ),
+    ] {
+        api.sh(&format!("helm template covenant {CHART} {flags}"))
+            .exits(1)
+            .await?
+            .says(&[says])?;
+    }
+    Ok(())
+}

@@ -1,0 +1,178 @@
+//! `init = "once"` creates one log and never a second, and `covenant config check` finds what would stop a start.
+
+use covenant_tests::etcd::Etcd;
+use covenant_tests::machine::start;
+use covenant_tests::prelude::*;
+use covenant_tests::production::Shop;
+use tempfile::TempDir;
+
+/// A directory with a configuration file for the two databases.
+async fn configured() -> Result<(TempDir, Shop)> {
+    let directory = scratch()?;
+    let shop = Shop::start(directory.path()).await?;
+    let file = r#"
+        init = "once"
+        data_dir = "log"
+        listen = "127.0.0.1:0"
+        log_format = "json"
+        databases.orders = { url = "postgres://shop@db1/orders", password_file = "orders.password" }
+        databases.stock = { url_file = "stock.url" }"#;
+    std::fs::write(
+        directory.path().join("covenant.toml"),
+        shop.localize(file, ["db1", "db2"]),
+    )?;
+    std::fs::write(directory.path().join("stock.url"), shop.stock.url() + "\r\n")?;
+    Ok((directory, shop))
+}
+
+fn with_file(directory: &TempDir, line: &str) -> Cmd {
+    covenant(line)
+        .env("COVENANT_CONFIG", "covenant.toml")
+        .dir(directory)
+}
+
+async fn finds(check: Cmd, subject: &str, text: &str) -> Result<()> {
+    let found = check.json(1).await?;
+    let errors = found
+        .list("checks")?
+        .iter()
+        .filter(|one| one["result"] == "error");
+    let errors = Vec::from_iter(errors.filter(|one| one["subject"] == subject));
+    ensure!(errors.len() == 1, "{found}");
+    contains(errors[0].text("detail")?, &[text])
+}
+
+#[tokio::test]
+async fn a_log_is_created_only_if_every_database_says_that_it_knows_none() -> Result<()> {
+    let (directory, shop) = configured().await?;
+    let (run, has) = (
+        |line: &str| with_file(&directory, line),
+        |name| directory.path().join(name).exists(),
+    );
+    shop.stock.stop().await?;
+    run("serve").exits(4).await?.says(&["stock cannot say"])?;
+    shop.stock.start().await?;
+    run("config check")
+        .exits(0)
+        .await?
+        .prints(&["log will get a new store"])?;
+    ensure!(!has("log"));
+
+    let (first, ready) = start(run("serve")).await?;
+    ready.has("databases.orders=joined databases.stock=joined")?;
+    first.stderr()[0].parse::<Value>()?;
+    run("config check").exits(0).await?.prints(&["log has a store"])?;
+    let query = format!(
+        "database query 'orders=SELECT 7 n' --endpoint http://{}",
+        ready.text("listen")?
+    );
+    run(&query).json(0).await?.has("results.0.rows.0.0=\"7\"")?;
+    drop(first);
+    run("serve --data-dir typo")
+        .exits(2)
+        .await?
+        .says(&["NO_STORE", "has worked with the log"])?;
+    finds(
+        run("config check --data-dir typo"),
+        "disk",
+        "has worked with the log",
+    )
+    .await?;
+    ensure!(!has("typo"));
+
+    let etcd = Etcd::start(1, "").await?;
+    let on_etcd = format!("--data-dir replica --log {}", etcd.url());
+    finds(
+        run(&format!("config check {on_etcd}")),
+        "etcd",
+        "has worked with the log",
+    )
+    .await?;
+    let waiting = run(&format!("serve {on_etcd}")).spawn()?;
+    waiting.says(&["NO_LOG", "has worked with the log"]).await?;
+    ensure!(
+        !etcd
+            .ctl("get --prefix --keys-only /")
+            .exits(0)
+            .await?
+            .stdout
+            .contains("state:head")
+    );
+    drop(waiting);
+    shop.knows_one_log().await?;
+
+    // A restart does not need the databases.
+    shop.stock.stop().await?;
+    let restarted = start(run("serve")).await?;
+    restarted.1.has(&format!("lineage={}", ready.text("lineage")?))?;
+    shop.stock.start().await?;
+    start(run(&format!(
+        "serve --data-dir neighbour --shared-with {}",
+        ready.text("lineage")?
+    )))
+    .await?;
+    start(run("serve --data-dir meant --init")).await.map(drop)
+}
+
+#[tokio::test]
+async fn the_check_names_each_fault() -> Result<()> {
+    let ((directory, shop), mut etcd) = (configured().await?, Etcd::start(1, "").await?);
+    let check = |flags: &str| with_file(&directory, &format!("config check {flags}"));
+    let prepare = "covenant pki init; covenant pki issue coordinator c1 --host host1; covenant pki issue caller shop
+        covenant pki init --dir other; cp -rL pki/coordinator-c1 foreign; cp other/ca.crt foreign; mkdir used; touch used/notes";
+    shell(prepare).dir(&directory).exits(0).await?;
+    let cluster = format!(
+        "--log {} --tls-dir pki/coordinator-c1 --advertise https://host1:7400",
+        etcd.url()
+    );
+    let usable = check(&cluster).json(0).await?;
+    assert_eq!(usable.column("checks", "result")?, ["ok"; 6], "{usable}");
+    let (absent, _held) = covenant_tests::server::free_port()?;
+    let warned = check(&format!("--log {},{absent}", etcd.url())).json(0).await?;
+    contains(
+        warned.row("checks", "result=warning")?.text("detail")?,
+        &[&absent.to_string()],
+    )?;
+    for (flags, subject, text) in [
+        (&*cluster.replace("host1", "host2"), "certificates", "WRONG_HOST"),
+        ("--tls-dir foreign", "certificates", "UNKNOWN_AUTHORITY"),
+        ("--tls-dir pki/caller-shop", "certificates", "caller shop"),
+        ("--listen 0.0.0.0:0", "certificates", "TLS"),
+        (
+            "--page 127.0.0.1:1 --listen 127.0.0.1:1",
+            "addresses",
+            "a port of its own",
+        ),
+        ("--data-dir /dev/shm/log", "disk", "memory"),
+        ("--data-dir used", "disk", "notes"),
+        ("--data-dir stock.url/log", "disk", "not a directory"),
+        ("--http-services none.toml", "HTTP services", "none.toml"),
+        (&format!("{cluster} --no-init"), "etcd", "has no log"),
+    ] {
+        finds(check(flags), subject, text)
+            .await
+            .context(flags.to_owned())?;
+    }
+    etcd.kill(0);
+    finds(check(&cluster), "etcd", "etcd cannot be used").await?;
+    shop.stock
+        .admin("SET GLOBAL innodb_flush_log_at_trx_commit = 0")
+        .await?;
+    finds(check(""), "database stock", "innodb_flush_log_at_trx_commit").await?;
+    std::fs::write(directory.path().join("orders.password"), "wrong")?;
+    finds(
+        check(""),
+        "database orders",
+        "correct the password in orders.password",
+    )
+    .await?;
+    std::fs::remove_file(directory.path().join("orders.password"))?;
+    finds(
+        check(""),
+        "database orders",
+        "password_file names orders.password",
+    )
+    .await?;
+    ensure!(!directory.path().join("log").exists());
+    Ok(())
+}
