@@ -99,12 +99,10 @@ pub(crate) async fn serve(
     let sagas = saga_service::SagaApi {
         handle: handle.clone(),
     };
+    let agents = agent_service::AgentApi::new(handle.clone(), &config);
     // Both servers use these same services, so that sessions get their ids from one counter.
     let for_agents = Routes::new(participants(&config, handle.clone()))
-        .add_service(AgentServiceServer::new(agent_service::AgentApi::new(
-            handle.clone(),
-            &config,
-        )))
+        .add_service(AgentServiceServer::new(agents))
         .add_service(LockServiceServer::new(lock_service::LockApi(handle.clone())))
         .add_service(InventoryServiceServer::new(inventory_service::InventoryApi(
             handle.clone(),

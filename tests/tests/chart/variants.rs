@@ -61,7 +61,7 @@ async fn the_api_server_accepts_each_variant_and_helm_refuses_wrong_values() -> 
         (
             format!("--set tls.certManager=true,highAvailability=true {OPTIONS}"),
             "Issuer/covenant ",
-            "none",
+            "Secret/",
         ),
         (
             own_issuer.to_owned(),
@@ -97,6 +97,10 @@ async fn the_api_server_accepts_each_variant_and_helm_refuses_wrong_values() -> 
             .await?
             .says(&[says])?;
     }
+    refuses_wrong_values(&api).await
+}
+
+async fn refuses_wrong_values(api: &Api) -> Result<()> {
     for (flags, says) in [
         (
             "--set image.repository=example/covenant".to_owned(),

@@ -81,28 +81,7 @@ async fn basic_a_key_is_shown_and_found_whatever_became_of_it() -> Result<()> {
     ))?;
     shown.says(&["stock has its row", "only one database"])?;
 
-    let anne = Visitor::sign_in(&databases).await?;
-    let query = String::from_iter(KEY.bytes().map(|byte| format!("%{byte:02x}")));
-    let found = anne.get(&format!("/transactions?key={query}")).await?;
-    ensure!(
-        found.contains(&alone) && found.contains("Bestellung") && !found.contains("<b>"),
-        "{found}"
-    );
-    contains(&anne.get("/transactions").await?, &["/transactions?key=order-17"])?;
-    contains(
-        &anne.get("/transactions?q=order-17").await?,
-        &["Look for it as a key"],
-    )?;
-    let healthy = anne.get(&format!("/transaction?id={}", committed.id)).await?;
-    ensure!(
-        healthy.contains("Its key is order-17") && !healthy.contains("waiting for"),
-        "{healthy}"
-    );
-    let books = anne.get("/books?run=yes").await?;
-    ensure!(
-        books.contains("Prepared branches in databases") && !books.contains("Committed transactions"),
-        "{books}"
-    );
+    the_page_shows_the_same(&databases, &committed.id, &alone).await?;
 
     // The log has a commit's key. Of a key that it lacks, nothing is certain while a database is down.
     databases.orders.stop().await?;
@@ -114,4 +93,30 @@ async fn basic_a_key_is_shown_and_found_whatever_became_of_it() -> Result<()> {
     by_key(&databases, "show", "order-1", 7)
         .await?
         .says(&["could not be asked: orders"])
+}
+
+async fn the_page_shows_the_same(databases: &Databases, committed: &str, alone: &str) -> Result<()> {
+    let anne = Visitor::sign_in(databases).await?;
+    let query = String::from_iter(KEY.bytes().map(|byte| format!("%{byte:02x}")));
+    let found = anne.get(&format!("/transactions?key={query}")).await?;
+    ensure!(
+        found.contains(alone) && found.contains("Bestellung") && !found.contains("<b>"),
+        "{found}"
+    );
+    contains(&anne.get("/transactions").await?, &["/transactions?key=order-17"])?;
+    contains(
+        &anne.get("/transactions?q=order-17").await?,
+        &["Look for it as a key"],
+    )?;
+    let healthy = anne.get(&format!("/transaction?id={committed}")).await?;
+    ensure!(
+        healthy.contains("Its key is order-17") && !healthy.contains("waiting for"),
+        "{healthy}"
+    );
+    let books = anne.get("/books?run=yes").await?;
+    ensure!(
+        books.contains("Prepared branches in databases") && !books.contains("Committed transactions"),
+        "{books}"
+    );
+    Ok(())
 }

@@ -22,7 +22,7 @@ const PAIR: &str = "### Start a secure pair";
 fn address(host: &str) -> String {
     format!(
         "127.0.1.{}",
-        1 + HOSTS.iter().position(|one| *one == host).unwrap()
+        1 + HOSTS.iter().take_while(|one| **one != host).count()
     )
 }
 
