@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use covenant_agent::xa::{MAX_DURATION_MS, Tag, XaId};
+use covenant_agent::xa::{MAX_DURATION_MS, XaId};
 use covenant_codec::ids;
 use covenant_losses::{MAX_OTHER_BRANCHES, MAX_OTHER_LOGS, partners};
 use covenant_proto::v1::{LogEvidence, OtherLog};
@@ -17,17 +17,18 @@ use crate::{Database, Error};
 type Logs = (Vec<OtherLog>, Vec<LogEvidence>);
 
 impl Database {
-    /// The logs that this database has worked with under this name, except those that it is known to be shared with. It
+    /// The logs that this database has worked with under any name, except those that it is known to be shared with. It
     /// changes nothing.
     ///
     /// # Errors
     /// Why an agent could not work.
-    pub async fn earlier_logs(&self, name: &str) -> Result<Vec<Lineage>, Error> {
+    pub async fn earlier_logs(&self) -> Result<Vec<Lineage>, Error> {
         let Some(mut connection) = self.open(None).await? else {
             return Ok(Vec::new());
         };
-        let (prefix, tag) = (connection.prefix(), Tag::of(name));
-        let read = format!("SELECT log FROM {prefix}mark WHERE tag = '{tag}' ORDER BY 1");
+        // An agent's tag has hex digits, and those of the other rows begin with a later letter.
+        let prefix = connection.prefix();
+        let read = format!("SELECT DISTINCT log FROM {prefix}mark WHERE substr(tag, 1, 1) < 'g' ORDER BY 1");
         let rows = connection.rows(&read).await?.concat();
         connection.close().await;
         let logs = rows.iter().filter_map(|log| u128::from_str_radix(log, 16).ok());

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use covenant_client::{Client, Link};
 use covenant_net::{Credentials, Files};
-use covenant_sql::{Covenant, Error};
+use covenant_sql::{Covenant, Error, Event};
 use covenant_tests::chaos::private::ran_in_child;
 use covenant_tests::databases::postgres_pool;
 use covenant_tests::prelude::*;
@@ -83,6 +83,10 @@ impl Application {
         let key = format!("order-{}", self.placed.get());
         wait_until(&key, 3 * WAIT_LIMIT, async || {
             let run = self.covenant.run(&key, async |tx| {
+                tx.emit(Event {
+                    data: vec![b'.'; 12_000].into(),
+                    ..covenant_tests::relay::event(&key, 1)
+                })?;
                 let orders = tx.postgres("orders").await?;
                 orders
                     .execute("INSERT INTO orders (item) VALUES ('pen')", &[])
@@ -216,13 +220,17 @@ async fn one_coordinator_gets_no_second_log_and_moves_to_etcd_as_root() -> Resul
         pods.follow().await?;
         application.goes_through(shop, is_healthy(pods)).await?;
 
-        save_values(api, shop, std::convert::identity)?;
+        // By now the log is larger than this, so only the first pod has it after the move.
+        save_values(api, shop, |values| {
+            values + "config: { etcd: { keep_bytes: 65536 } }"
+        })?;
         api.sh(&upgrade(""))
             .exits(1)
             .await?
             .says(&["set maintenance=true"])?;
         pods.run_lines(blocks("### Add high availability later", "sh")?.concat().lines())
             .await?;
+        pods.process("covenant-1")?.says(&["copying a replica"]).await?;
         let application = Application::new(api, shop, application.placed.get()).await?;
         application.goes_through(shop, is_healthy(pods)).await?;
         shop.knows_one_log().await

@@ -87,18 +87,23 @@ impl<'a> Pods<'a> {
                 .iter()
                 .find(is_it)
                 .with_context(|| format!("no {volume}"))?;
+            let mode = volume[key].number("defaultMode")? as u32;
             for (file, text) in object["data"].as_object().context("no data")? {
                 let text = text.as_str().unwrap_or_default();
                 let bytes = match kind {
                     "Secret" => BASE64_STANDARD.decode(text)?,
                     _ => text.replace("0.0.0.0", &address(pod)?).into(),
                 };
-                std::fs::write(path.join(file), bytes)?;
+                if std::fs::read(path.join(file)).is_ok_and(|old| old == bytes) {
+                    continue;
+                }
+                // A running pod must never see half of a file.
+                std::fs::write(self.api.path("new"), bytes)?;
+                shell(format!("chmod {mode:o} new; chgrp {group} new"))
+                    .dir(self.api.path(""))
+                    .output()?;
+                std::fs::rename(self.api.path("new"), path.join(file))?;
             }
-            let mode = volume[key].number("defaultMode")? as u32;
-            shell(format!("chmod {mode:o} *; chgrp {group} *"))
-                .dir(&path)
-                .output()?;
         }
         shell(format!("chgrp {group} .; chmod 2770 ."))
             .dir(&path)
@@ -164,6 +169,12 @@ impl<'a> Pods<'a> {
     /// one at a time, from the last.
     pub(crate) async fn follow(&mut self) -> Result<()> {
         self.files = self.api.get("configmaps,secrets").await?;
+        for (pod, running) in &self.running {
+            let spec = &running.template["spec"];
+            for volume in spec.list("volumes")? {
+                self.volume(pod, spec, volume.text("name")?)?;
+            }
+        }
         let mut wanted = BTreeMap::new();
         for set in self.api.get("statefulsets,deployments").await? {
             for at in 0..set.number("spec.replicas")? as u32 {

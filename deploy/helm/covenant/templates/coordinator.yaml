@@ -28,7 +28,8 @@ spec:
         - name: covenant
           {{- include "covenant.container" (list . (ternary "-tools" "" .Values.maintenance)) | nindent 10 }}
           {{- if .Values.maintenance }}
-          command: [sleep, infinity]
+          # This pod is replaced last, when the others are ready, and they may need its log for that. So it serves meanwhile.
+          command: [bash, -c, "until grep -qx false /etc/covenant/maintenance; do sleep 1; done; exec covenant serve"]
           {{- else }}
           args: [serve]
           startupProbe: { httpGet: { scheme: HTTPS, port: metrics, path: /livez }, periodSeconds: 2, failureThreshold: 60 }

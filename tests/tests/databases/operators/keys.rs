@@ -90,6 +90,7 @@ async fn basic_a_key_is_shown_and_found_whatever_became_of_it() -> Result<()> {
     shown
         .json()?
         .has(&format!("transaction.transaction_id={}", committed.id))?;
+    by_key(&databases, "list", "order-1", 7).await?;
     by_key(&databases, "show", "order-1", 7)
         .await?
         .says(&["could not be asked: orders"])

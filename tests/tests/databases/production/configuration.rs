@@ -78,6 +78,11 @@ async fn a_log_is_created_only_if_every_database_says_that_it_knows_none() -> Re
         "has worked with the log",
     )
     .await?;
+    let renamed = format!("serve --data-dir typo --database renamed={}", shop.stock.url());
+    run(&renamed)
+        .exits(2)
+        .await?
+        .says(&["renamed has worked with the log"])?;
     ensure!(!has("typo"));
 
     let etcd = Etcd::start(1, "").await?;
@@ -174,5 +179,20 @@ async fn the_check_names_each_fault() -> Result<()> {
     )
     .await?;
     ensure!(!directory.path().join("log").exists());
+    Ok(())
+}
+
+#[tokio::test]
+async fn commands_that_ignored_the_variables_still_do() -> Result<()> {
+    let restore = covenant("restore --from none --dry-run").env("COVENANT_CONFIG", "");
+    ensure!(!restore.exits(2).await?.stderr.contains("--config"));
+    for databases in ["orders=postgres://shop:s3cret@db/orders", "malformed"] {
+        let shown = covenant("config show")
+            .env("COVENANT_DATABASES", databases)
+            .exits(0)
+            .await?;
+        shown.prints(&["COVENANT_DATABASES=***"])?;
+        ensure!(!shown.stdout.contains("[databases"), "{shown}");
+    }
     Ok(())
 }

@@ -47,7 +47,7 @@ pub(super) async fn check_etcd(url: &str, databases: &Databases) -> Result<(), F
 }
 
 async fn check_unused(databases: &Databases, code: &str, lack: &str) -> Result<(), Failure> {
-    let answers = join_all(databases.iter().map(|(name, one)| one.earlier_logs(name))).await;
+    let answers = join_all(databases.iter().map(|(_, one)| one.earlier_logs())).await;
     let mut unanswered = Ok(());
     for ((name, _), answer) in databases.iter().zip(answers) {
         match answer.as_deref() {

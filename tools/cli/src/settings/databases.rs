@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::exit::Failure;
 
 /// The variable with the databases, as `NAME=URL` with white space between them. It keeps passwords off the command line.
-pub(super) const VARIABLE: &str = "COVENANT_DATABASES";
+pub(crate) const VARIABLE: &str = "COVENANT_DATABASES";
 
 const MAX_URL_BYTES: usize = 64 << 10;
 
@@ -40,6 +40,13 @@ impl Address {
         match self.url.is_some() == self.url_file.is_some() {
             true => Err(format!("databases.{name} needs either url or url_file")),
             false => checked_name(name),
+        }
+    }
+
+    /// Hides a text that is no URL, because its password cannot be found.
+    pub(super) fn mask(&mut self) {
+        if let Some(url) = self.url.as_mut().filter(|url| !url.contains("://")) {
+            secrets::MASK.clone_into(url);
         }
     }
 

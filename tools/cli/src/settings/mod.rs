@@ -21,7 +21,7 @@ use toml::{Table, Value};
 
 use crate::exit::Failure;
 use crate::output::say;
-pub(crate) use databases::{Address, addresses};
+pub(crate) use databases::{Address, VARIABLE as DATABASES_VARIABLE, addresses};
 pub(crate) use process::{AgentArgs, Agents, Page, Process, participant};
 use variables::{PREFIX, is_key, meant_variable};
 
@@ -80,6 +80,13 @@ impl ConfigArgs {
     /// The same for a server whose log has not started. It calls [`Settings::warn`] later.
     pub(crate) fn load_quietly(&self) -> Result<Settings, Failure> {
         self.load_with(&environment())
+    }
+
+    /// The same without the variable of the databases, which is a secret and must not end up in a saved file.
+    pub(crate) fn load_to_show(&self) -> Result<Settings, Failure> {
+        let mut variables = environment();
+        variables.remove(DATABASES_VARIABLE);
+        self.load_with(&variables).inspect(Settings::warn)
     }
 
     /// The table `[etcd]` of this file and the environment, for the log at `url`.
@@ -222,6 +229,7 @@ impl Settings {
 
     /// Masks the secrets in all values, so that they can be shown.
     pub(crate) fn mask(&mut self) -> Result<(), Failure> {
+        self.process.databases.values_mut().for_each(Address::mask);
         self.change_texts(&secrets::mask)
     }
 

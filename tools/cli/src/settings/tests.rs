@@ -116,6 +116,7 @@ fn the_file_says_what_the_flags_say_and_reads_back() {
         page = { listen = "127.0.0.1:1", participants = ["a=http://127.0.0.1:2"] }
         agents.shared_with = ["0123456789abcdef0123456789abcdef"]
         databases."a.b" = { url = "postgres://shop:s3cret@db/orders" }
+        databases.odd.url = "shop:s3cret@db"
         databases.stock = { url_file = "stock.url", password_file = "stock.password" }"#;
     let (mut settings, host) = (load(file.as_bytes(), "").unwrap(), whoami::hostname().unwrap());
     assert_eq!(settings.config.name, host);
@@ -123,7 +124,7 @@ fn the_file_says_what_the_flags_say_and_reads_back() {
         settings.config.etcd.advertise,
         format!("https://{host}.example.org:7400")
     );
-    assert_eq!(settings.process.databases.len(), 2);
+    assert_eq!(settings.process.databases.len(), 3);
     let again = load(settings.to_toml().unwrap().as_bytes(), "").unwrap();
     assert_eq!(
         (&again.config, &again.process),
@@ -131,6 +132,7 @@ fn the_file_says_what_the_flags_say_and_reads_back() {
     );
     settings.mask().unwrap();
     let shown = settings.to_toml().unwrap();
+    assert!(!shown.contains("s3cret"), "{shown}");
     assert!(
         shown.contains("url = \"postgres://shop:***@db/orders\" # file /"),
         "{shown}"

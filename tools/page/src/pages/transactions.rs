@@ -6,7 +6,7 @@ use covenant_client::v1::{
 use covenant_client::{TransactionPage, View};
 use covenant_kit::READ_TIMEOUT;
 use covenant_kit::table::cell;
-use covenant_operator::databases::keys::{self, Fate};
+use covenant_operator::databases::keys::{self, Effect, Fate};
 use covenant_operator::databases::{OfTransaction, loss_warnings};
 use covenant_operator::view::transaction::{self, COLUMNS, DEADLINE, KEYED, TIMELINE, WAIT};
 use covenant_operator::{search, states, view};
@@ -72,10 +72,11 @@ fn key_form(visit: &Visit) -> Section {
 /// What became of a key.
 async fn of_key(visit: &Visit, key: &str) -> Result<Page> {
     let fate = Fate::read(&visit.session.client, key).await?;
-    let tone = match fate.has_row {
-        Some(true) => "good",
-        Some(false) => "plain",
-        None => "warn",
+    let tone = match fate.effect {
+        _ if fate.may_be_partial => "bad",
+        Effect::Taken => "good",
+        Effect::NotTaken => "plain",
+        Effect::Unknown => "warn",
     };
     let rows = fate.rows().map(|one| row("transaction", &KEYED, one));
     let page = Page::new("Transactions")

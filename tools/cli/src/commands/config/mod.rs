@@ -8,7 +8,7 @@ use covenant_kit::secrets::{self, MASK};
 
 use crate::exit::{Exit, Failure};
 use crate::output::{self, Output, Table};
-use crate::settings::{ConfigArgs, Settings};
+use crate::settings::{ConfigArgs, DATABASES_VARIABLE, Settings};
 
 /// What can be done with the configuration.
 #[derive(clap::Subcommand)]
@@ -25,7 +25,7 @@ have flags instead. An unknown key is refused. In the file, {host} stands for th
 
 The output is a valid --config file, with each origin as a comment; -o wide prints a table with the variable
 of each key. Variables that hold secrets are also listed if they are set. Their values, and passwords in URLs,
-are shown as ***.
+are shown as ***. COVENANT_DATABASES is one of them, and replaces the databases of the file.
 
 Examples:
   covenant config show > covenant.toml
@@ -54,10 +54,13 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
 }
 
 fn show(config: &ConfigArgs, output: Output) -> Result<Exit, Failure> {
-    let mut settings = config.load()?;
+    let mut settings = config.load_to_show()?;
     settings.mask()?;
     let is_set = |name: &&&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    let set = secrets::VARIABLES.iter().filter(is_set);
+    let set = secrets::VARIABLES
+        .iter()
+        .chain([&DATABASES_VARIABLE])
+        .filter(is_set);
     let secrets: BTreeMap<_, _> = set.map(|name| (*name, MASK)).collect();
     if !output.is_for_programs() && !output.is_wide() {
         let comments = secrets

@@ -17,8 +17,9 @@ const JOIN_WAIT: Duration = Duration::from_secs(10);
 // The third place in which a command looks for its databases.
 #[derive(clap::Args)]
 pub(crate) struct FileArgs {
-    /// The coordinator's configuration file. Its databases are used if no argument or variable names any.
-    #[arg(long, value_name = "FILE", env = "COVENANT_CONFIG")]
+    /// The coordinator's configuration file. Its databases are used if no argument or variable names any. Also
+    /// COVENANT_CONFIG.
+    #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }
 
@@ -26,7 +27,9 @@ impl FileArgs {
     /// The databases of the arguments, the variable or the file, and the file's settings for their agents.
     pub(crate) fn databases(&self, arguments: &[String]) -> Result<(Databases, Agents), Failure> {
         let given = addresses(arguments)?;
-        match &self.config {
+        // clap would refuse an empty variable, even where no database is needed.
+        let variable = std::env::var_os("COVENANT_CONFIG").filter(|path| !path.is_empty());
+        match &self.config.clone().or(variable.map(PathBuf::from)) {
             Some(path) if given.is_empty() => {
                 let Process {
                     databases, agents, ..

@@ -2,7 +2,7 @@
 
 use clap::builder::NonEmptyStringValueParser;
 use covenant_client::{Error, Outcome, UnixMillis, View};
-use covenant_operator::databases::keys::{self, Fate};
+use covenant_operator::databases::keys::{self, Effect, Fate};
 use covenant_operator::databases::{OfTransaction, loss_warnings};
 
 use super::filter::{self, FilterArgs, State};
@@ -83,7 +83,7 @@ Exit codes:
   0   shown
   3   the id or the key is not known
   4   the server was not reached
-  7   nothing is known about the key, and a database could not be asked
+  7   it is not known whether the key took effect, as when a database could not be asked
 
 --key asks the databases for the key's row. So it also finds a commit that used one database, or whose outcome
 has expired. It shows the transaction that took effect, or else the latest. `tx list --key` shows all of them.
@@ -117,14 +117,16 @@ pub(crate) struct ShowArgs {
     output: Output,
 }
 
-/// Says what became of the key, or fails if no transaction with it is known.
+/// Says what became of the key. An aborted run must not pass for the answer while another may have committed.
 fn first_of(fate: &Fate) -> Result<&View, Failure> {
-    let (exit, code) = match fate.has_row {
-        Some(_) => (Exit::NotFound, "NOT_FOUND"),
-        None => (Exit::Unknown, "DATABASE_UNAVAILABLE"),
-    };
-    let first = fate.transactions.first().inspect(|_| say(&fate.verdict));
-    first.ok_or_else(|| Failure::new(exit, code, &fate.verdict))
+    match (fate.effect, fate.transactions.first()) {
+        (Effect::Unknown, _) => Err(Failure::new(Exit::Unknown, "UNKNOWN", &fate.verdict)),
+        (_, None) => Err(Failure::new(Exit::NotFound, "NOT_FOUND", &fate.verdict)),
+        (_, Some(first)) => {
+            say(&fate.verdict);
+            Ok(first)
+        }
+    }
 }
 
 pub(super) async fn show(args: ShowArgs) -> Result<Exit, Failure> {
@@ -186,7 +188,8 @@ pub(super) async fn show(args: ShowArgs) -> Result<Exit, Failure> {
 `covenant status` shows how many transactions are in each state.
 
 KEY is the key that an application gave to a transaction over its own SQL. The role caller does not see it. The
-key of an abort is forgotten at a restart or a takeover, and after 10,000 further aborts.
+key of an abort is forgotten at a restart or a takeover, and after 10,000 further aborts. With --key, the exit
+code is 7 if it is not known whether the key took effect.
 
 Examples:
   covenant tx list --key order-17
@@ -220,7 +223,12 @@ pub(super) async fn list(args: ListArgs) -> Result<Exit, Failure> {
     if let Some(key) = &args.key {
         let fate = Fate::read(&client, key).await?;
         say(&fate.verdict);
-        return args.output.rows("transactions", &KEYED, fate.rows(), "");
+        let listed = args.output.rows("transactions", &KEYED, fate.rows(), "")?;
+        return Ok(if fate.effect == Effect::Unknown {
+            Exit::Unknown
+        } else {
+            listed
+        });
     }
     let reason = args.reason.unwrap_or_default();
     let mut request = args.filter.request(args.state);
