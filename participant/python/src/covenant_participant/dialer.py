@@ -173,7 +173,9 @@ class Dialer:
         name, ip = member
         address = name
         if ip:
-            options += [("grpc.default_authority", name), ("grpc.ssl_target_name_override", name)]
+            # grpcio sends this as the server's name in the handshake, and a coordinator refuses one with a port.
+            host = name.rpartition(":")[0].strip("[]")
+            options += [("grpc.default_authority", name), ("grpc.ssl_target_name_override", host)]
             address = (f"[{ip}]:" if ":" in ip else f"{ip}:") + address.rpartition(":")[2]
         if files is None:
             # grpcio would send even loopback to `http_proxy`, which is another machine.

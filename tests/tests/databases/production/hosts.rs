@@ -161,7 +161,7 @@ impl Site {
         self.ssh("host2", &today(&copy.localize(&scripts[1], ["db3", "db4"])))
             .exits(0)
             .await?;
-        copy.has_sold(1).await
+        copy.has_sold(2).await
     }
 }
 
@@ -233,7 +233,11 @@ async fn the_page_gives_tls_a_standby_alerts_and_a_backup_as_root() -> Result<()
         .exits(0)
         .await?;
     ordered.prints(&["placed order 1", "order-17"])?;
-    site.shop.has_sold(1).await?;
+    // The owner is another one now, so one of the two orders has gone to the second address.
+    let again =
+        format!("{as_admin}; sed s/order-17/order-18/ order.py | COVENANT_TLS_DIR=pki/caller-shop python -");
+    site.sh(&again).exits(0).await?;
+    site.shop.has_sold(2).await?;
     for host in ["host1", "host2"] {
         let curl =
             format!("curl -sSL --fail --noproxy '*' --cacert pki/ca.crt -b jar -c jar https://{host}:7480");
