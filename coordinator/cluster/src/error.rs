@@ -25,7 +25,8 @@ pub enum Error {
     NoPeer(String),
     /// etcd has no log, and this member may not create one. Worth trying again.
     #[error(
-        "{0} has no log; waiting for one. For a new cluster start one coordinator with --init, or set init = \"once\"; otherwise correct --log"
+        "{0} has no log; waiting for one. `covenant config check` says whether one will be created. For a new cluster \
+         without init = \"once\", start one coordinator with --init; otherwise correct --log"
     )]
     NoLog(String),
     /// etcd's log is not the replica's, or this version cannot read it.

@@ -60,14 +60,14 @@ use crate::{Config, Error};
 use databases::admission_service::AdmissionApi;
 use databases::database_service::DatabaseApi;
 pub(crate) use databases::local_agents::Arrivals;
-use databases::{agent_service, inventory_service, key_service, local_agents, lock_service, loss_service};
+use databases::{agent_service, inventory_service, local_agents, lock_service, loss_service};
 use feed::event_service;
 use operators::operator_service;
 use partial_messages::{Budget, MAX_UNFINISHED_BYTES, MESSAGE_TIMEOUT};
 use sagas::saga_service;
-use transactions::execute_many;
 use transactions::participant_service::ParticipantApi;
 use transactions::transaction_service::TransactionApi;
+use transactions::{execute_many, key_service};
 use unread_pages::{MAX_UNREAD_PAGE_BYTES, Unread};
 
 type Rpc<T> = Result<tonic::Response<T>, tonic::Status>;

@@ -76,7 +76,7 @@ backup:
 # and the backups in /backups.
 maintenance: false
 
-# More keys of the configuration file, such as { retention: { retention_ms: 86400000 } }.
+# More keys of the configuration file, such as { retention: { retention_ms: 86400000 } }. Put "off" in quotes.
 config: {}
 
 # Each coordinator's volume. Kubernetes does not let an upgrade change these.

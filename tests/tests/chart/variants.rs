@@ -113,10 +113,21 @@ async fn refuses_wrong_values(api: &Api) -> Result<()> {
         (format!("{LEAST} --set highAvailabilty=true"), "highAvailabilty"),
         (
             format!("{LEAST} --set databases.orders.url=mysql://shop:secret@db/orders"),
-            "/databases/orders/url",
+            "has a password",
         ),
-        (format!("{LEAST} --set config.init=always"), "init"),
-        (format!("{LEAST} --set config.etcd.create=true"), "create"),
+        (format!("{LEAST} --set config.init=always"), "sets the key init"),
+        (
+            format!("{LEAST} --set config.etcd.create=true"),
+            "sets the key create",
+        ),
+        (
+            format!(r"{LEAST} --set 'config.etcd\.create=true'"),
+            "without a dot",
+        ),
+        (
+            format!("{LEAST} --set etcd.url=etcd://e1/a,etcd.prefix=b"),
+            "end of etcd.url",
+        ),
         (
             format!("{LEAST} --set backup.databases.other.secret=a"),
             "databases does not",

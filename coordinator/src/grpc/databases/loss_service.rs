@@ -34,7 +34,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Why an XA resource is not asked.
-pub(super) const OF_RESOURCE: &str = "an XA resource keeps no proofs";
+pub(crate) const OF_RESOURCE: &str = "an XA resource keeps no proofs";
 
 pub(crate) struct LossApi(pub(crate) Handle);
 
@@ -102,7 +102,7 @@ impl LossService for LossApi {
     }
 }
 
-pub(super) async fn ask_all(handle: &Handle, xa_ids: Vec<String>) -> Result<Vec<DatabaseEvidence>, Status> {
+pub(crate) async fn ask_all(handle: &Handle, xa_ids: Vec<String>) -> Result<Vec<DatabaseEvidence>, Status> {
     // An agent that has been away since the start is known only as a participant.
     let names = |driver: &mut Driver| {
         let reporting = driver.databases.agents.reports_from(None).map(|(name, _)| name);

@@ -6,7 +6,6 @@ mod branch_admin;
 pub(super) mod branch_lists;
 pub(super) mod database_service;
 pub(super) mod inventory_service;
-pub(super) mod key_service;
 pub(super) mod local_agents;
 pub(super) mod lock_service;
 pub(super) mod loss_service;

@@ -9,10 +9,10 @@ use covenant_proto::v1::key_service_server::KeyService;
 use covenant_proto::v1::*;
 use tonic::{Request, Response, Status};
 
-use super::loss_service::{OF_RESOURCE, ask_all};
+use super::listing::{self, Filter, MAX_SCANNED};
 use crate::driver::{Driver, Handle};
+use crate::grpc::databases::loss_service::{OF_RESOURCE, ask_all};
 use crate::grpc::page::{self, Cursor};
-use crate::grpc::transactions::listing::{self, Filter, MAX_SCANNED};
 use crate::grpc::{Rpc, convert};
 use crate::refusal::invalid;
 

@@ -18,11 +18,11 @@ use crate::transactions::archive::Item;
 use crate::transactions::reply::Reported;
 
 /// The most transactions that one call looks at.
-pub(in crate::grpc) const MAX_SCANNED: usize = 2_000;
+pub(super) const MAX_SCANNED: usize = 2_000;
 
 /// A transaction must match every part of the filter.
 #[derive(Default)]
-pub(in crate::grpc) struct Filter {
+pub(super) struct Filter {
     state: StateFilter,
     /// Requires a branch at this participant. The in-doubt and heuristic filters then look only at that branch.
     participant: Option<Name>,
@@ -56,7 +56,7 @@ impl Filter {
         })
     }
 
-    pub(in crate::grpc) fn of_key(key: String) -> Self {
+    pub(super) fn of_key(key: String) -> Self {
         Self {
             key: Some(key),
             ..Self::default()
@@ -95,7 +95,7 @@ impl Filter {
 }
 
 /// Returns one page, and the cursor of the next.
-pub(in crate::grpc) fn page(
+pub(super) fn page(
     driver: &Driver,
     filter: &Filter,
     size: usize,

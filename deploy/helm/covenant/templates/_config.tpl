@@ -5,7 +5,7 @@
 {{- $path := print $prefix (ternary $key (quote $key) (regexMatch "^[A-Za-z0-9_-]+$" $key)) -}}
 {{- if kindIs "map" $value -}}
 {{ include "covenant.toml" (list (print $path ".") $value) }}
-{{- else -}}
+{{- else if not (kindIs "invalid" $value) -}}
 {{ $path }} = {{ toJson $value }}{{ "\n" }}
 {{- end -}}
 {{- end -}}
@@ -14,6 +14,9 @@
 {{/* Takes a value `databases`. */}}
 {{- define "covenant.databases" -}}
 {{- range $name, $one := . -}}
+{{- if regexMatch "://[^/@]*:[^@]*@|[?&]password=" ($one.url | default "") -}}
+{{- fail (printf "the url of the database %s has a password; keep that in its Secret" $name) -}}
+{{- end -}}
 {{- $file := printf "/databases/%s/%s" $name ($one.key | default (ternary "password" "url" (hasKey $one "url"))) -}}
 {{- $table := ternary (dict "url" $one.url "password_file" $file) (dict "url_file" $file) (hasKey $one "url") -}}
 {{ include "covenant.toml" (list "databases." (dict $name $table)) }}
@@ -36,6 +39,13 @@ whether a log may be created.
 */}}
 {{- define "covenant.config" -}}
 {{- $_ := required "name at least one database in `databases`" (keys .Values.databases | first) -}}
+{{- range $key := concat (keys .Values.config) (keys (.Values.config.etcd | default dict)) -}}
+{{- if contains "." $key }}{{ fail (printf "write the key %s of `config` as nested values, without a dot" $key) }}{{ end -}}
+{{- if has $key (list "name" "data_dir" "init" "listen" "metrics_listen" "databases" "url" "create" "advertise") -}}
+{{- fail (printf "the chart sets the key %s itself; remove it from `config`" $key) -}}
+{{- end -}}
+{{- end -}}
+{{- if and .Values.etcd.url (ne .Values.etcd.prefix "covenant") }}{{ fail "put the prefix at the end of etcd.url, and not into etcd.prefix" }}{{ end -}}
 {{- $config := dict "name" "{host}" "data_dir" "/data/log" "init" "once" "tls_dir" "/tls" "log_format" "json" -}}
 {{- $_ = merge $config (dict "listen" "0.0.0.0:7400" "metrics_listen" "0.0.0.0:7401") -}}
 {{- if .Values.tls.certManager }}{{ $_ = set $config "access_file" "/etc/covenant/access" }}{{ end -}}

@@ -1,7 +1,9 @@
 {{/* Short enough for the names that Kubernetes derives from those of a CronJob and a StatefulSet. */}}
 {{- define "covenant.name" -}}
 {{- $name := ternary .Release.Name (print .Release.Name "-covenant") (contains "covenant" .Release.Name) -}}
-{{- if gt (len $name) 45 }}{{ fail "give the release a shorter name: at most 45 characters with -covenant" }}{{ end -}}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,44}$" $name) -}}
+{{- fail (printf "%s cannot name a Service; give the release a name that begins with a letter, has no dot, and is shorter than 37 characters" $name) -}}
+{{- end -}}
 {{- $name -}}
 {{- end }}
 

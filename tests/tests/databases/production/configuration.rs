@@ -171,6 +171,13 @@ async fn the_check_names_each_fault() -> Result<()> {
         "correct the password in orders.password",
     )
     .await?;
+    for (text, says) in [
+        ("\nright", "first line of orders.password is empty"),
+        ("right ", "ends with a space"),
+    ] {
+        std::fs::write(directory.path().join("orders.password"), text)?;
+        finds(check(""), "database orders", says).await?;
+    }
     std::fs::remove_file(directory.path().join("orders.password"))?;
     finds(
         check(""),

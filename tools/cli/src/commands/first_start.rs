@@ -13,7 +13,7 @@ use super::database::Databases;
 use crate::exit::{Exit, Failure};
 use crate::init::{Init, lacks_store};
 use crate::servers::cluster_failure;
-use crate::settings::Settings;
+use crate::settings::{Process, Settings};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -26,8 +26,8 @@ pub(super) async fn prepare(settings: &Settings) -> Result<JoinSet<()>, Failure>
         return Ok(JoinSet::new());
     }
     let probe = Probe::new(&config.etcd).map_err(|error| cluster_failure(&error))?;
-    let (url, databases) = (config.etcd.url.clone(), Databases::of(process)?);
-    Ok(JoinSet::from_iter([create_on_etcd(probe, url, databases)]))
+    let (url, process) = (config.etcd.url.clone(), process.clone());
+    Ok(JoinSet::from_iter([create_on_etcd(probe, url, process)]))
 }
 
 /// Fails if the directory has no store, and must not get one.
@@ -38,15 +38,19 @@ pub(super) async fn check_directory(settings: &Settings) -> Result<(), Failure> 
         return Ok(());
     }
     let lack = format!("there is no store in {}", path.display());
-    check_unused(&Databases::of(process)?, "NO_STORE", &lack).await
+    check_unused(process, "NO_STORE", &lack).await
 }
 
 /// Fails unless a log may be created at this URL.
-pub(super) async fn check_etcd(url: &str, databases: &Databases) -> Result<(), Failure> {
-    check_unused(databases, "NO_LOG", &format!("{url} has no log")).await
+pub(super) async fn check_etcd(url: &str, process: &Process) -> Result<(), Failure> {
+    check_unused(process, "NO_LOG", &format!("{url} has no log")).await
 }
 
-async fn check_unused(databases: &Databases, code: &str, lack: &str) -> Result<(), Failure> {
+async fn check_unused(process: &Process, code: &str, lack: &str) -> Result<(), Failure> {
+    let databases = Databases::of(process).map_err(|failure| Failure {
+        message: format!("{lack}, and the databases cannot be asked whether there was one before"),
+        ..failure
+    })?;
     let answers = join_all(databases.iter().map(|(_, one)| one.earlier_logs())).await;
     let mut unanswered = Ok(());
     for ((name, _), answer) in databases.iter().zip(answers) {
@@ -55,7 +59,8 @@ async fn check_unused(databases: &Databases, code: &str, lack: &str) -> Result<(
             Ok([log, ..]) => {
                 let why = format!(
                     "{lack}, but the database {name} has worked with the log {:032x}, so no new one is created. Correct the \
-                     path or the URL, mount the volume, or restore a backup. To begin again without that log, start once with --init",
+                     path or the URL, mount the volume, or restore a backup. If that log is lost for good, start once with --init. If \
+                     it belongs to another coordinator or to a finished trial, add it to agents.shared_with",
                     log.0
                 );
                 return Err(Failure::usage(code, why));
@@ -71,14 +76,14 @@ async fn check_unused(databases: &Databases, code: &str, lack: &str) -> Result<(
     unanswered
 }
 
-async fn create_on_etcd(probe: Probe, url: String, databases: Databases) {
+async fn create_on_etcd(probe: Probe, url: String, process: Process) {
     let mut logged = String::new();
     // The coordinator itself reports what is wrong with etcd.
     let lacks_log = async || probe.has_log().await.ok().map(|has| !has);
     loop {
         match lacks_log().await {
             Some(false) => return,
-            Some(true) => match check_etcd(&url, &databases).await {
+            Some(true) => match check_etcd(&url, &process).await {
                 Ok(()) if probe.create_log().await.is_ok() => return,
                 // Another member may have created the log and joined the databases meanwhile.
                 Err(failure) if failure.message != logged && lacks_log().await == Some(true) => {

@@ -68,12 +68,13 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
-    let settings = args.config.load_quietly();
-    match &settings {
+    // The log starts before the variables are read, because they may cause warnings.
+    let file = args.config.file();
+    match &file {
         Ok(Settings { process, .. }) => args.log.start_over(process.log_format, &process.log_level)?,
         Err(_) => args.log.start()?,
     }
-    let settings = settings.inspect(Settings::warn)?;
+    let settings = args.config.complete(file?)?;
     let (process, databases) = (&settings.process, Databases::of(&settings.process)?);
     let _creating = first_start::prepare(&settings).await?;
     let (mut config, mut setup) = (settings.config.clone(), Setup::default());

@@ -50,6 +50,19 @@ impl Address {
         }
     }
 
+    /// What is unusual about its password's file. A server would only say that the login is wrong.
+    pub(crate) fn oddity(&self) -> Option<String> {
+        let path = self.password_file.as_ref()?;
+        let text = text_file::read(path.as_ref(), MAX_URL_BYTES).ok()?;
+        match text.lines().next().unwrap_or_default() {
+            "" => Some(format!("the first line of {path} is empty")),
+            line if line != line.trim() => {
+                Some(format!("the password in {path} begins or ends with a space"))
+            }
+            _ => None,
+        }
+    }
+
     /// Reads its files, and does not connect.
     pub(crate) fn open(&self, name: &str) -> Result<(Name, Database), Failure> {
         let (checked, unusable) = (self.validate(name).map_err(wrong)?, |why| {

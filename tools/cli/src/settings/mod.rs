@@ -74,19 +74,32 @@ pub(crate) struct ConfigArgs {
 impl ConfigArgs {
     /// The configuration in force, checked against its bounds.
     pub(crate) fn load(&self) -> Result<Settings, Failure> {
-        self.load_quietly().inspect(Settings::warn)
+        self.complete(self.file()?)
     }
 
-    /// The same for a server whose log has not started. It calls [`Settings::warn`] later.
-    pub(crate) fn load_quietly(&self) -> Result<Settings, Failure> {
-        self.load_with(&environment())
+    /// The first half of [`ConfigArgs::load`]: the defaults and the file. It never warns, so a log need not have started.
+    pub(crate) fn file(&self) -> Result<Settings, Failure> {
+        let mut settings = Settings::default();
+        if let Some(text) = &self.default_metrics_listen {
+            settings.set("metrics_listen", text, "flag --default-metrics-listen".to_owned())?;
+        }
+        if let Some(path) = &self.config {
+            settings.read_file(path)?;
+        }
+        Ok(settings)
     }
 
-    /// The same without the variable of the databases, which is a secret and must not end up in a saved file.
+    /// The second half: the environment and the flags.
+    pub(crate) fn complete(&self, file: Settings) -> Result<Settings, Failure> {
+        self.complete_with(file, &environment()).inspect(Settings::warn)
+    }
+
+    /// As [`ConfigArgs::load`], without the variable of the databases, which is a secret and must not end up in a saved file.
     pub(crate) fn load_to_show(&self) -> Result<Settings, Failure> {
         let mut variables = environment();
         variables.remove(DATABASES_VARIABLE);
-        self.load_with(&variables).inspect(Settings::warn)
+        self.complete_with(self.file()?, &variables)
+            .inspect(Settings::warn)
     }
 
     /// The table `[etcd]` of this file and the environment, for the log at `url`.
@@ -95,28 +108,32 @@ impl ConfigArgs {
             config,
             ..Self::default()
         };
-        let mut config = args.load_config(&environment()).inspect(Settings::warn)?.config;
+        let mut config = args
+            .override_config(args.file()?, &environment())
+            .inspect(Settings::warn)?
+            .config;
         url.clone_into(&mut config.etcd.url);
         config.validate().map_err(refused)?;
         Ok(config.etcd)
     }
 
-    fn load_with(&self, variables: &BTreeMap<String, String>) -> Result<Settings, Failure> {
-        let mut settings = self.load_config(variables)?;
+    fn complete_with(
+        &self,
+        file: Settings,
+        variables: &BTreeMap<String, String>,
+    ) -> Result<Settings, Failure> {
+        let mut settings = self.override_config(file, variables)?;
         self.process
             .apply(&mut settings.process, variables, &mut settings.origins)?;
         settings.process.validate(&settings.config).map_err(refused)?;
         Ok(settings)
     }
 
-    fn load_config(&self, variables: &BTreeMap<String, String>) -> Result<Settings, Failure> {
-        let mut settings = Settings::default();
-        if let Some(text) = &self.default_metrics_listen {
-            settings.set("metrics_listen", text, "flag --default-metrics-listen".to_owned())?;
-        }
-        if let Some(path) = &self.config {
-            settings.read_file(path)?;
-        }
+    fn override_config(
+        &self,
+        mut settings: Settings,
+        variables: &BTreeMap<String, String>,
+    ) -> Result<Settings, Failure> {
         if let Some((variable, endpoint)) = covenant_trace::Variables::new(variables.clone()).endpoint() {
             settings.set("otlp_endpoint", &endpoint, format!("environment {variable}"))?;
         }
@@ -190,7 +207,7 @@ impl Settings {
     }
 
     /// Names the variables that are ignored.
-    pub(crate) fn warn(&self) {
+    fn warn(&self) {
         for variable in &self.ignored {
             let warning = format!("the variable {variable} names no configuration key, and is ignored");
             // A server's log may be JSON, so nothing else may write to its stderr.

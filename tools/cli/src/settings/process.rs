@@ -46,7 +46,11 @@ pub(crate) struct Process {
 
 /// The table `[page]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+#[serde(
+    deny_unknown_fields,
+    default,
+    expecting = "the table [page], with the key listen"
+)]
 pub(crate) struct Page {
     listen: String,
     pub(crate) hosts: Vec<String>,
@@ -56,7 +60,7 @@ pub(crate) struct Page {
 
 /// The table `[agents]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+#[serde(deny_unknown_fields, default, expecting = "the table [agents]")]
 pub(crate) struct Agents {
     pub(crate) deadlock_detection: bool,
     shared_with: Vec<String>,
@@ -115,6 +119,7 @@ impl Process {
     /// Adds its keys to a message that lists only the coordinator's own.
     pub(super) fn explain(message: &str) -> String {
         let own = String::from_iter(KEYS.iter().map(|(name, _)| format!(", `{name}`")));
+        let message = message.replace("wanted string or table", "expected a word in quotation marks");
         message.replace("`data_dir`", &format!("`data_dir`{own}"))
     }
 

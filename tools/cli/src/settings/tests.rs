@@ -13,7 +13,8 @@ fn load(file: &[u8], variables: &str) -> Result<Settings, String> {
     };
     let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
     let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    args.load_with(&pairs.collect())
+    args.file()
+        .and_then(|file| args.complete_with(file, &pairs.collect()))
         .map_err(|failure| failure.message)
 }
 

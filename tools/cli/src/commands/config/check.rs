@@ -9,7 +9,6 @@ use covenant_kit::secrets;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use crate::commands::database::Databases;
 use crate::commands::{first_start, serve};
 use crate::exit::{Exit, Failure};
 use crate::init::{Init, lacks_store};
@@ -198,7 +197,7 @@ async fn etcd(settings: &Settings) -> Option<Checked> {
         }
         match process.init {
             _ if has_log => return Ok((format!("{url} has a log"), warnings)),
-            Init::Once => first_start::check_etcd(url, &Databases::of(process)?).await?,
+            Init::Once => first_start::check_etcd(url, process).await?,
             Init::Always => {}
             Init::Auto | Init::Never if etcd.create => {}
             Init::Auto | Init::Never => {
@@ -215,7 +214,15 @@ async fn etcd(settings: &Settings) -> Option<Checked> {
 }
 
 async fn database(name: &str, address: &Address) -> Checked {
-    let checked = address.open(name)?.1.check().await.map_err(refused)?;
+    let checked = address
+        .open(name)?
+        .1
+        .check()
+        .await
+        .map_err(|error| match address.oddity() {
+            Some(oddity) => refused(format!("{oddity}, and the login failed: {error}")),
+            None => refused(error),
+        })?;
     let texts = |is_refused: bool| {
         let problems = checked.problems.iter().filter(|one| one.refused == is_refused);
         Vec::from_iter(problems.map(|one| format!("{}: {}. Fix: {}", one.what, one.why, one.fix)))
