@@ -119,6 +119,23 @@ impl Site {
         Ok(self.ssh(host, &script))
     }
 
+    async fn keeps_others_out(&self) -> Result<()> {
+        let forge = "etcdctl --endpoints https://e1:2379 --dial-timeout 1s --command-timeout 2s --cacert ca.crt --cert tls.crt \
+                 --key tls.key put /other forged";
+        self.sh(&format!("cd pki/coordinator-main; {forge}"))
+            .exits(0)
+            .await?;
+        ensure!(
+            self.sh(&format!("cd pki/caller-shop; {forge}")).await?.code != Some(0),
+            "etcd admits an application"
+        );
+        let peek = "setpriv --reuid nobody --regid nogroup --clear-groups cat /etc/covenant/orders.password";
+        self.ssh("host1", peek)
+            .exits(1)
+            .await?
+            .says(&["Permission denied"])
+    }
+
     async fn is_watched(&self) -> Result<()> {
         let settings = blocks("### Turn on the alerts", "yaml")?.concat() + "global: { scrape_interval: 1s }";
         std::fs::write(self.directory.path().join("prometheus.yml"), settings)?;
@@ -246,20 +263,10 @@ async fn the_page_gives_tls_a_standby_alerts_and_a_backup_as_root() -> Result<()
         );
         site.sh(&visit).exits(0).await?.prints(&["The key took effect"])?;
     }
-    let forge = "etcdctl --endpoints https://e1:2379 --dial-timeout 1s --command-timeout 2s --cacert ca.crt --cert tls.crt \
-                 --key tls.key put /other forged";
-    site.sh(&format!("cd pki/coordinator-main; {forge}"))
-        .exits(0)
-        .await?;
-    ensure!(
-        site.sh(&format!("cd pki/caller-shop; {forge}")).await?.code != Some(0),
-        "etcd admits an application"
-    );
-    let peek = "setpriv --reuid nobody --regid nogroup --clear-groups cat /etc/covenant/orders.password";
-    site.ssh("host1", peek)
-        .exits(1)
-        .await?
-        .says(&["Permission denied"])?;
-    tokio::try_join!(site.is_watched(), site.backs_up_and_restores())?;
+    tokio::try_join!(
+        site.keeps_others_out(),
+        site.is_watched(),
+        site.backs_up_and_restores()
+    )?;
     site.shop.knows_one_log().await
 }
