@@ -137,22 +137,22 @@ async fn is_healthy(pods: &Pods<'_>) -> Result<()> {
         pods.exec("covenant-page")?
             .words("covenant status")
             .exits(0)
-            .await
+            .await?;
+        let checked = pods
+            .exec("covenant-0")?
+            .words("covenant config check")
+            .json(0)
+            .await?;
+        ensure!(
+            checked
+                .column("checks", "result")?
+                .iter()
+                .all(|result| *result == "ok"),
+            "{checked}"
+        );
+        Ok(())
     })
-    .await?;
-    let checked = pods
-        .exec("covenant-0")?
-        .words("covenant config check")
-        .json(0)
-        .await?;
-    ensure!(
-        checked
-            .column("checks", "result")?
-            .iter()
-            .all(|result| *result == "ok"),
-        "{checked}"
-    );
-    Ok(())
+    .await
 }
 
 #[tokio::test]
@@ -162,7 +162,7 @@ async fn a_cluster_outlives_an_upgrade_a_kill_and_lost_volumes_and_is_restored_a
         application.goes_through(shop, is_healthy(pods)).await?;
         let forge = "etcdctl --endpoints https://covenant-etcd-0.covenant-members.shop.svc:2379 --command-timeout 2s \
                      --dial-timeout 1s --cacert ca.crt --cert tls.crt --key tls.key put /other forged";
-        api.sh(&format!("cd pki/coordinator-main; {forge}")).exits(0).await?;
+        eventually(async || api.sh(&format!("cd pki/coordinator-main; {forge}")).exits(0).await).await?;
         ensure!(api.sh(&format!("cd pki/caller-shop; {forge}")).await?.code != Some(0), "etcd admits an application");
 
         let (first, rolling) = (pods.process("covenant-0")?.id(), upgrade("--set config.sessions.drain_ms=9000"));

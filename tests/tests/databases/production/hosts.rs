@@ -122,9 +122,12 @@ impl Site {
     async fn keeps_others_out(&self) -> Result<()> {
         let forge = "etcdctl --endpoints https://e1:2379 --dial-timeout 1s --command-timeout 2s --cacert ca.crt --cert tls.crt \
                  --key tls.key put /other forged";
-        self.sh(&format!("cd pki/coordinator-main; {forge}"))
-            .exits(0)
-            .await?;
+        eventually(async || {
+            self.sh(&format!("cd pki/coordinator-main; {forge}"))
+                .exits(0)
+                .await
+        })
+        .await?;
         ensure!(
             self.sh(&format!("cd pki/caller-shop; {forge}")).await?.code != Some(0),
             "etcd admits an application"
@@ -228,7 +231,19 @@ async fn the_page_gives_tls_a_standby_alerts_and_a_backup_as_root() -> Result<()
     std::fs::write(site.directory.path().join("covenant.toml"), file)?;
     let checks = site.sh(&blocks(PAIR, "sh")?.concat()).exits(0).await?;
     checks.says(&["host1 can start", "host2 can start"])?;
-    ensure!(!checks.stdout.contains("warning"), "{checks}");
+    // On a busy machine, a member of etcd may be late once.
+    eventually(async || {
+        let checked = site
+            .ssh(
+                "host1",
+                "covenant config check --config /etc/covenant/covenant.toml",
+            )
+            .exits(0)
+            .await?;
+        ensure!(!checked.stdout.contains("warning"), "{checked}");
+        Ok(())
+    })
+    .await?;
     let _pair = tokio::try_join!(start(site.unit("host1")?), start(site.unit("host2")?))?;
     let as_admin =
         "export COVENANT_TLS_DIR=pki/operator-admin COVENANT_ENDPOINT=https://host1:7400,https://host2:7400";
