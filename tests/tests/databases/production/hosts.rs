@@ -119,6 +119,22 @@ impl Site {
         Ok(self.ssh(host, &script))
     }
 
+    async fn is_checked_without_warnings(&self) -> Result<()> {
+        // On a busy machine, a member of etcd may be late once.
+        eventually(async || {
+            let checked = self
+                .ssh(
+                    "host1",
+                    "covenant config check --config /etc/covenant/covenant.toml",
+                )
+                .exits(0)
+                .await?;
+            ensure!(!checked.stdout.contains("warning"), "{checked}");
+            Ok(())
+        })
+        .await
+    }
+
     async fn keeps_others_out(&self) -> Result<()> {
         let forge = "etcdctl --endpoints https://e1:2379 --dial-timeout 1s --command-timeout 2s --cacert ca.crt --cert tls.crt \
                  --key tls.key put /other forged";
@@ -231,19 +247,7 @@ async fn the_page_gives_tls_a_standby_alerts_and_a_backup_as_root() -> Result<()
     std::fs::write(site.directory.path().join("covenant.toml"), file)?;
     let checks = site.sh(&blocks(PAIR, "sh")?.concat()).exits(0).await?;
     checks.says(&["host1 can start", "host2 can start"])?;
-    // On a busy machine, a member of etcd may be late once.
-    eventually(async || {
-        let checked = site
-            .ssh(
-                "host1",
-                "covenant config check --config /etc/covenant/covenant.toml",
-            )
-            .exits(0)
-            .await?;
-        ensure!(!checked.stdout.contains("warning"), "{checked}");
-        Ok(())
-    })
-    .await?;
+    site.is_checked_without_warnings().await?;
     let _pair = tokio::try_join!(start(site.unit("host1")?), start(site.unit("host2")?))?;
     let as_admin =
         "export COVENANT_TLS_DIR=pki/operator-admin COVENANT_ENDPOINT=https://host1:7400,https://host2:7400";
