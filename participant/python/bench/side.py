@@ -4,12 +4,12 @@ import os
 import sys
 import time
 
-from sqlalchemy import Engine, create_engine, update
+from sqlalchemy import Engine, String, create_engine, update
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 
 class Base(DeclarativeBase):
-    """The base of both tables."""
+    """The base of all tables."""
 
 
 class Order(Base):
@@ -17,7 +17,7 @@ class Order(Base):
 
     __tablename__ = "orders"
     id: Mapped[int] = mapped_column(primary_key=True)
-    item: Mapped[str]
+    item: Mapped[str] = mapped_column(String(20))
 
 
 class Stock(Base):
@@ -28,28 +28,48 @@ class Stock(Base):
     sold: Mapped[int]
 
 
-def engine(database: str) -> Engine:
-    """An engine with SQLAlchemy's defaults."""
-    return create_engine(f"postgresql+psycopg://bench@127.0.0.1:{os.environ['BENCH_POSTGRES_PORT']}/{database}")
+class Sales(Base):
+    """The only row in the database c."""
+
+    __tablename__ = "sales"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    sold: Mapped[int]
+
+
+COUNTERS: tuple[type[Stock | Sales], ...] = (Stock, Sales)
+"""A transaction with more than one database adds 1 to so many of these."""
+
+
+def engines() -> dict[str, Engine]:
+    """An engine with SQLAlchemy's defaults for each database."""
+
+    def engine(name: str) -> Engine:
+        driver = "mysql+pymysql" if name == "b" and "--mariadb" in sys.argv else "postgresql+psycopg"
+        return create_engine(f"{driver}://bench@127.0.0.1:{os.environ[f'BENCH_PORT_{name.upper()}']}/{name}")
+
+    return {name: engine(name) for name in "abc"}
 
 
 def main(has_covenant: bool) -> None:
     """Runs transactions one at a time."""
-    orders, stock = engine("a"), engine("b")
+    by_name = engines()
     if has_covenant:
         # The import wraps methods of SQLAlchemy, so the other side does without it.
         from covenant_sql import Covenant
         from covenant_sql.sqlalchemy import manage
 
-        manage(Covenant(os.environ["COVENANT_ENDPOINT"], {"a": orders, "b": stock}, follow_threads=False))
+        manage(Covenant(os.environ["COVENANT_ENDPOINT"], by_name, follow_threads=False))
     for line in sys.stdin:
         databases, seconds = line.split()
-        has_two, count, began = databases == "2", 0, time.monotonic()
+        counters, count, began = COUNTERS[: int(databases) - 1], 0, time.monotonic()
         while (elapsed := time.monotonic() - began) < float(seconds):
-            with Session(binds={Order: orders, Stock: stock}, twophase=has_two and not has_covenant) as session:
+            with Session(
+                binds={Order: by_name["a"], Stock: by_name["b"], Sales: by_name["c"]},
+                twophase=bool(counters) and not has_covenant,
+            ) as session:
                 session.add(Order(item="pen"))
-                if has_two:
-                    session.execute(update(Stock).values(sold=Stock.sold + 1))
+                for counter in counters:
+                    session.execute(update(counter).values(sold=counter.sold + 1))
                 session.commit()
             count += 1
         print(count, elapsed, flush=True)

@@ -14,8 +14,9 @@ abstract class Application {
   static final String UPDATE = "UPDATE accounts SET balance = balance + ? WHERE id = ?";
 
   TransactionManager transactions;
-  DataSource from;
-  DataSource to;
+
+  /** One for each database. */
+  final List<DataSource> pools = new ArrayList<>();
 
   /** What is closed when the pools are replaced. */
   final List<AutoCloseable> open = new ArrayList<>();
@@ -23,25 +24,26 @@ abstract class Application {
   /** A pool with exactly this many connections. */
   abstract DataSource pool(String database, int size) throws Exception;
 
-  void openPools(int size) throws Exception {
-    from = pool(Databases.FROM, size);
-    to = pool(Databases.TO, size);
+  void openPools(int databases, int size) throws Exception {
+    for (String database : Databases.NAMES.subList(0, databases)) {
+      pools.add(pool(database, size));
+    }
   }
 
   final void closePools() throws Exception {
+    pools.clear();
     while (!open.isEmpty()) {
       open.remove(open.size() - 1).close();
     }
   }
 
-  /** Moves one unit, and returns when that has been committed. */
+  /** Changes the account in each database, and returns when that has been committed. */
   void transfer(int account) throws Exception {
     transactions.begin();
-    try (Connection connection = from.getConnection()) {
-      update(connection, account, -1);
-    }
-    try (Connection connection = to.getConnection()) {
-      update(connection, account, 1);
+    for (int place = 0; place < pools.size(); place++) {
+      try (Connection connection = pools.get(place).getConnection()) {
+        update(connection, account, Databases.amount(place));
+      }
     }
     transactions.commit();
   }

@@ -3,12 +3,14 @@ package covenant.bench;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.concurrent.atomic.AtomicLong;
 import javax.sql.DataSource;
 
 /**
  * The statements of two-phase commit, one after the other, as a reference. It logs no decision, so
- * a crash between the two commits would leave a branch that nobody can decide.
+ * a crash between two commits would leave a branch that nobody can decide.
  */
 final class Bare extends Application {
   private final AtomicLong transfers = new AtomicLong();
@@ -21,18 +23,21 @@ final class Bare extends Application {
   @Override
   void transfer(int account) throws SQLException {
     long number = transfers.incrementAndGet();
-    try (Connection a = from.getConnection();
-        Connection b = to.getConnection()) {
-      a.setAutoCommit(false);
-      update(a, account, -1);
-      b.setAutoCommit(false);
-      update(b, account, 1);
-      execute(a, "PREPARE TRANSACTION 'a" + number + "'");
-      execute(b, "PREPARE TRANSACTION 'b" + number + "'");
-      a.setAutoCommit(true);
-      execute(a, "COMMIT PREPARED 'a" + number + "'");
-      b.setAutoCommit(true);
-      execute(b, "COMMIT PREPARED 'b" + number + "'");
+    List<Connection> branches = new ArrayList<>();
+    for (DataSource pool : pools) {
+      Connection branch = pool.getConnection();
+      branch.setAutoCommit(false);
+      update(branch, account, Databases.amount(branches.size()));
+      branches.add(branch);
+    }
+    for (int place = 0; place < branches.size(); place++) {
+      execute(branches.get(place), "PREPARE TRANSACTION '" + place + "." + number + "'");
+    }
+    for (int place = 0; place < branches.size(); place++) {
+      try (Connection branch = branches.get(place)) {
+        branch.setAutoCommit(true);
+        execute(branch, "COMMIT PREPARED '" + place + "." + number + "'");
+      }
     }
   }
 

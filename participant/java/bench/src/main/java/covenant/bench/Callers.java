@@ -26,9 +26,11 @@ public final class Callers {
 
   private final ExecutorService threads = Executors.newCachedThreadPool();
   private final Application application;
+  private final int databases;
 
-  private Callers(Application application) {
+  private Callers(Application application, int databases) {
     this.application = application;
+    this.databases = databases;
   }
 
   /** The arguments are the side's name and the number of databases. */
@@ -40,7 +42,8 @@ public final class Callers {
           Runtime.getRuntime().halt(1);
         });
     Path log = Files.createDirectory(Path.of(Main.variable("BENCH_DIRECTORY"), arguments[0]));
-    var callers = new Callers(Side.named(arguments[0]).start(log, Integer.parseInt(arguments[1])));
+    int databases = Integer.parseInt(arguments[1]);
+    var callers = new Callers(Side.named(arguments[0]).start(log, databases), databases);
     var input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
     for (String line; (line = input.readLine()) != null; ) {
       System.out.println(ANSWER + callers.obey(line.split(" ")));
@@ -57,7 +60,7 @@ public final class Callers {
       return turn(count, Long.parseLong(command[2]));
     }
     application.closePools();
-    application.openPools(count);
+    application.openPools(databases, count);
     return "";
   }
 

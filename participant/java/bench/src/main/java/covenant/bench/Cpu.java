@@ -3,6 +3,7 @@ package covenant.bench;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.stream.Stream;
 
 /** CPU time in microseconds, from /proc. It includes the kernel's work for the processes. */
 record Cpu(long jvm, long coordinator, long postgres) {
@@ -10,14 +11,14 @@ record Cpu(long jvm, long coordinator, long postgres) {
   private static final long MICROS_PER_TICK = 10_000;
 
   static Cpu now(long jvm) {
-    long postmaster = Long.parseLong(Main.variable("BENCH_POSTGRES_PID"));
-    long backends =
-        ProcessHandle.of(postmaster).stream()
-            .flatMap(ProcessHandle::children)
-            .mapToLong(child -> of(child.pid()))
+    long postgres =
+        Stream.of(Main.variable("BENCH_POSTGRES_PIDS").split(" "))
+            .flatMap(pid -> ProcessHandle.of(Long.parseLong(pid)).stream())
+            .flatMap(postmaster -> Stream.concat(postmaster.children(), Stream.of(postmaster)))
+            .mapToLong(process -> of(process.pid()))
             .sum();
     long coordinator = Long.parseLong(Main.variable("BENCH_COORDINATOR_PID"));
-    return new Cpu(of(jvm), of(coordinator), of(postmaster) + backends);
+    return new Cpu(of(jvm), of(coordinator), postgres);
   }
 
   /** The time of a process and of its children that have ended. */

@@ -5,22 +5,25 @@ import java.sql.DriverManager;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Locale;
 
-/** Creates the accounts in the two databases, and checks them after every turn. */
+/** Creates the accounts in the databases, and checks them after every turn. */
 final class Databases implements AutoCloseable {
-  static final String FROM = "a";
-  static final String TO = "b";
+  static final List<String> NAMES = List.of("a", "b", "c");
   static final int ACCOUNTS = 10_000;
 
-  private final Connection from = DriverManager.getConnection(url(FROM));
-  private final Connection to = DriverManager.getConnection(url(TO));
+  private final List<Connection> connections = new ArrayList<>();
   private long committed;
 
-  Databases() throws SQLException {
-    for (String setting : new String[] {"fsync", "synchronous_commit"}) {
-      expect(setting, "on", from, "SHOW " + setting);
-    }
-    for (Connection database : new Connection[] {from, to}) {
+  Databases(int count) throws SQLException {
+    for (String name : NAMES.subList(0, count)) {
+      Connection database = DriverManager.getConnection(url(name));
+      connections.add(database);
+      for (String setting : new String[] {"fsync", "synchronous_commit"}) {
+        expect(setting, "on", database, "SHOW " + setting);
+      }
       try (Statement statement = database.createStatement()) {
         statement.execute("CREATE TABLE accounts (id int PRIMARY KEY, balance bigint NOT NULL)");
         statement.execute(
@@ -31,22 +34,28 @@ final class Databases implements AutoCloseable {
   }
 
   static String url(String database) {
-    String port = Main.variable("BENCH_POSTGRES_PORT");
+    String port = Main.variable("BENCH_PORT_" + database.toUpperCase(Locale.ROOT));
     return "jdbc:postgresql://127.0.0.1:" + port + "/" + database + "?user=bench";
   }
 
-  String version() throws SQLException {
-    return from.getMetaData().getDatabaseProductVersion().split(" ")[0];
+  /** What a transfer adds to its account in the database at this place. */
+  static long amount(int place) {
+    return place == 0 ? -1 : 1;
   }
 
-  /** Checks that exactly these transfers have been made in so many databases, and none is open. */
-  void check(long transfers, int databases) throws SQLException {
+  String version() throws SQLException {
+    return connections.get(0).getMetaData().getDatabaseProductVersion().split(" ")[0];
+  }
+
+  /** Checks that exactly so many more transfers have been made, and that none is open. */
+  void check(long transfers) throws SQLException {
     committed += transfers;
-    String prepared = "SELECT count(*) FROM pg_prepared_xacts";
-    expect("the number of prepared transactions", "0", from, prepared);
-    String sum = "SELECT sum(balance) FROM accounts";
-    expect("the sum in " + FROM, "" + -committed, from, sum);
-    expect("the sum in " + TO, "" + (databases == 1 ? 0 : committed), to, sum);
+    for (int place = connections.size() - 1; place >= 0; place--) {
+      String query =
+          "SELECT sum(balance) || ' and ' || (SELECT count(*) FROM pg_prepared_xacts) FROM accounts";
+      String what = "the sum and the number of prepared transactions in " + NAMES.get(place);
+      expect(what, amount(place) * committed + " and 0", connections.get(place), query);
+    }
   }
 
   private static void expect(String what, String expected, Connection database, String query)
@@ -55,14 +64,15 @@ final class Databases implements AutoCloseable {
         ResultSet row = statement.executeQuery(query)) {
       row.next();
       if (!row.getString(1).equals(expected)) {
-        throw new IllegalStateException(what + " is " + row.getString(1) + ", not " + expected);
+        throw new IllegalStateException(what + ": " + row.getString(1) + ", not " + expected);
       }
     }
   }
 
   @Override
   public void close() throws SQLException {
-    from.close();
-    to.close();
+    for (Connection database : connections) {
+      database.close();
+    }
   }
 }

@@ -55,13 +55,14 @@ public final class Main {
 
   private static void report(Options options)
       throws IOException, SQLException, InterruptedException {
-    try (var databases = new Databases()) {
+    try (var databases = new Databases(options.databases)) {
       List<Level> levels = new Main(options, databases).measure();
       var report =
           new Report(
               levels,
               options.databases,
               options.hasSlowDisk,
+              options.isApart,
               databases.version(),
               System.getProperty("java.version"),
               Runtime.getRuntime().availableProcessors());
@@ -98,7 +99,7 @@ public final class Main {
     Duration step = options.warmUp.compareTo(WARM_UP_STEP) < 0 ? options.warmUp : WARM_UP_STEP;
     for (long left = options.warmUp.dividedBy(step); left > 0; left--) {
       Duration before = jvm.compiled();
-      databases.check(jvm.turn(callers, step).length - 1, options.databases);
+      databases.check(jvm.turn(callers, step).length - 1);
       if (jvm.compiled().minus(before).compareTo(step.dividedBy(20)) < 0) {
         return;
       }
@@ -136,7 +137,7 @@ public final class Main {
     Cpu before = Cpu.now(jvm.pid());
     long[] answer = jvm.turn(callers, length);
     // The check comes at once, so that it would catch a side that answers before it has committed.
-    databases.check(answer.length - 1, options.databases);
+    databases.check(answer.length - 1);
     if (jvm.side == Side.COVENANT && options.databases > 1) {
       Thread.sleep(Math.min(length.toMillis(), MAX_AFTERMATH_MS));
     }

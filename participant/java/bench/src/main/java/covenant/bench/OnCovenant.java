@@ -10,11 +10,11 @@ final class OnCovenant extends Application {
   private Covenant covenant;
 
   @Override
-  void openPools(int size) throws Exception {
+  void openPools(int databases, int size) throws Exception {
     covenant = Covenant.builder(client).build();
     open.add(covenant);
     transactions = covenant.transactionManager();
-    super.openPools(size);
+    super.openPools(databases, size);
   }
 
   @Override

@@ -25,8 +25,8 @@ final class OnSpring extends Application {
   }
 
   @Override
-  void openPools(int size) throws SQLException {
-    from = pool(Databases.FROM, size);
+  void openPools(int databases, int size) throws SQLException {
+    DataSource from = pool(Databases.NAMES.get(0), size);
     if (from.isWrapperFor(CovenantDataSource.class) != hasCovenant) {
       throw new IllegalStateException("this side has the wrong data source: " + from.getClass());
     }

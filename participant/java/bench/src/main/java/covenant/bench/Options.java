@@ -19,10 +19,11 @@ final class Options {
       """
       Usage: participant/java/bench/run [OPTIONS]
 
-      Runs the same transfer over two PostgreSQL databases through several transaction managers.
+      Runs the same transfer over PostgreSQL databases through several transaction managers.
 
-        --databases N        1 runs only the first UPDATE, in Spring Boot with and without Covenant; default: 2
+        --databases N        2 or 3, with an UPDATE in each; 1 runs Spring Boot with and without Covenant; default: 2
         --slow-disk          makes every fsync of every process take 1 ms more
+        --apart              does the same to every round trip too, and gives each database its own server
         --sides LIST         of covenant, narayana-journal, narayana-file, atomikos and bare, or with one
                              database of covenant and spring; default: all
         --concurrency LIST   how many transfers run at a time, at most 128; default: 1,16,64
@@ -41,6 +42,7 @@ final class Options {
 
   int databases = 2;
   boolean hasSlowDisk;
+  boolean isApart;
   List<Side> sides = List.of();
   List<Integer> concurrencies = List.of(1, 16, 64);
   int pool = MAX_CONCURRENCY;
@@ -53,8 +55,9 @@ final class Options {
 
   Options(String... arguments) {
     for (int at = 0; at < arguments.length; at++) {
-      if (arguments[at].equals("--slow-disk")) {
+      if (arguments[at].equals("--slow-disk") || arguments[at].equals("--apart")) {
         hasSlowDisk = true;
+        isApart |= arguments[at].equals("--apart");
       } else if (at + 1 == arguments.length) {
         throw new IllegalArgumentException(arguments[at] + " has no value; see --help");
       } else {
@@ -75,7 +78,7 @@ final class Options {
       case "--sides" -> sides = list.stream().map(Side::named).distinct().sorted().toList();
       case "--concurrency" ->
           concurrencies = list.stream().map(one -> number(flag, one, MAX_CONCURRENCY)).toList();
-      case "--databases" -> databases = number(flag, value, 2);
+      case "--databases" -> databases = number(flag, value, Databases.NAMES.size());
       case "--pool" -> pool = number(flag, value, MAX_CONCURRENCY);
       case "--rounds" -> rounds = number(flag, value, MAX_ROUNDS);
       case "--turn" -> turn = time(flag, value);

@@ -28,7 +28,7 @@ final class Plot {
     String title =
         report.databases() == 1
             ? "Transactions a second in one PostgreSQL database"
-            : "Transfers a second over two PostgreSQL databases";
+            : "Transfers a second over " + report.databases() + " PostgreSQL databases";
     var plot = new Plot();
     plot.text(MARGIN, 30, BOLD + " font-size=\"17\"", title);
     plot.text(MARGIN, 50, FAINT, "More is better. " + report.conditions() + ".");

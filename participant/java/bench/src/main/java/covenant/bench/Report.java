@@ -11,6 +11,7 @@ record Report(
     List<Level> levels,
     int databases,
     boolean hasSlowDisk,
+    boolean isApart,
     String postgres,
     String java,
     int cores) {
@@ -21,8 +22,9 @@ record Report(
   }
 
   String conditions() {
-    String disk = hasSlowDisk ? ", 1 ms added to each fsync" : "";
-    return format("PostgreSQL %s, Java %s, %d cores for everything%s", postgres, java, cores, disk);
+    String slow = hasSlowDisk ? ", 1 ms added to each fsync" : "";
+    slow += isApart ? " and round trip" : "";
+    return format("PostgreSQL %s, Java %s, %d cores for everything%s", postgres, java, cores, slow);
   }
 
   String table() {
@@ -66,11 +68,11 @@ record Report(
     return format(
         """
         {"postgres_version": "%s", "java_version": "%s", "cores": %d, "databases": %d,
-         "slow_disk": %b, "results": [
+         "slow_disk": %b, "apart": %b, "results": [
         %s
         ]}
         """,
-        postgres, java, cores, databases, hasSlowDisk, results);
+        postgres, java, cores, databases, hasSlowDisk, isApart, results);
   }
 
   private static String json(Level level, Side side) {

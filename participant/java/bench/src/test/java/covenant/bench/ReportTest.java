@@ -24,7 +24,7 @@ class ReportTest {
       level.add(Side.COVENANT, turn(round[0]));
       level.add(Side.ATOMIKOS, turn(round[1]));
     }
-    var report = new Report(List.of(level), 2, false, "15.1", "17", 2);
+    var report = new Report(List.of(level), 2, false, false, "15.1", "17", 2);
 
     String table = report.table().replaceAll(" +", " ");
     assertTrue(table.contains(" 16 covenant 100 50.00 99.00 30 0 70\n"), table);
