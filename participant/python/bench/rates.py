@@ -24,7 +24,7 @@ class Databases:
 
     def __init__(self) -> None:
         self._engines, self._counts = engines(), dict.fromkeys("abc", 0)
-        for model, engine in zip((Order, *COUNTERS), self._engines.values(), strict=True):
+        for model, engine in zip((Order, *COUNTERS), self._engines.values(), strict=False):
             with engine.begin() as connection:
                 Base.metadata.tables[model.__tablename__].create(connection)
                 if model is not Order:
@@ -33,7 +33,7 @@ class Databases:
     def check(self, transactions: int, databases: int) -> None:
         """Exits unless exactly so many more transactions have committed, and nothing is prepared."""
         queries = select(func.count(Order.id)), *(select(counter.sold) for counter in COUNTERS)
-        for (name, engine), query in list(zip(self._engines.items(), queries, strict=True))[:databases]:
+        for (name, engine), query in list(zip(self._engines.items(), queries, strict=False))[:databases]:
             self._counts[name] += transactions
             prepared = "XA RECOVER" if engine.name == "mysql" else "SELECT gid FROM pg_prepared_xacts"
             with engine.begin() as connection:
@@ -83,12 +83,12 @@ def main() -> None:
     parser.add_argument("--slow-disk", action="store_true", help="make every fsync of every process take 1 ms more")
     parser.add_argument("--apart", action="store_true", help="slow every round trip too; each database has its own server")
     parser.add_argument("--mariadb", action="store_true", help="keep the second database in MariaDB")
-    parser.add_argument("--databases", type=int, choices=(1, 2, 3), help="how many a transaction uses; default: each number")
+    parser.add_argument("--databases", type=int, choices=(1, 2, 3), help="how many a transaction uses; default: 1, then 2")
     parser.add_argument("-o", "--output", choices=("table", "json"), default="table")
     options = parser.parse_args()
     if not (1 <= options.rounds <= 1000 and 0.01 <= options.turn <= 600):
         parser.error("give 1 to 1000 rounds, and a turn of 0.01 to 600 seconds")
-    results = measure(options.rounds, options.turn, [options.databases] if options.databases else [1, 2, 3])
+    results = measure(options.rounds, options.turn, [options.databases] if options.databases else [1, 2])
     if options.output == "json":
         setting = {"slow_disk": options.slow_disk or options.apart, "apart": options.apart, "mariadb": options.mariadb}
         print(json.dumps({**setting, "results": results}))

@@ -3,6 +3,7 @@
 import os
 import sys
 import time
+from typing import Any
 
 from sqlalchemy import Engine, String, create_engine, update
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
@@ -47,7 +48,7 @@ def engines() -> dict[str, Engine]:
         driver = "mysql+pymysql" if name == "b" and "--mariadb" in sys.argv else "postgresql+psycopg"
         return create_engine(f"{driver}://bench@127.0.0.1:{os.environ[f'BENCH_PORT_{name.upper()}']}/{name}")
 
-    return {name: engine(name) for name in "abc"}
+    return {name: engine(name) for name in "abc" if f"BENCH_PORT_{name.upper()}" in os.environ}
 
 
 def main(has_covenant: bool) -> None:
@@ -59,14 +60,12 @@ def main(has_covenant: bool) -> None:
         from covenant_sql.sqlalchemy import manage
 
         manage(Covenant(os.environ["COVENANT_ENDPOINT"], by_name, follow_threads=False))
+    binds: dict[Any, Engine] = dict(zip((Order, *COUNTERS), by_name.values(), strict=False))
     for line in sys.stdin:
         databases, seconds = line.split()
         counters, count, began = COUNTERS[: int(databases) - 1], 0, time.monotonic()
         while (elapsed := time.monotonic() - began) < float(seconds):
-            with Session(
-                binds={Order: by_name["a"], Stock: by_name["b"], Sales: by_name["c"]},
-                twophase=bool(counters) and not has_covenant,
-            ) as session:
+            with Session(binds=binds, twophase=bool(counters) and not has_covenant) as session:
                 session.add(Order(item="pen"))
                 for counter in counters:
                     session.execute(update(counter).values(sold=counter.sold + 1))
