@@ -94,6 +94,11 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     return false;
   }
 
+  /** False while it holds no lock and is not about to take one, if it can tell. */
+  boolean hasWork() {
+    return true;
+  }
+
   /** Runs before each statement of the application. */
   void used() {}
 
@@ -229,12 +234,17 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   /** Opens the branch unless it is open, and announces it. The caller holds {@link #use}. */
   void start() {
     if (isStarted) {
-      announce();
+      core.promotion.getReady(this, this::announce);
       return;
     }
     state.check();
     core.promotion.admit(this);
     state.check();
+    core.promotion.getReady(this, this::openAndAnnounce);
+    enterChildren();
+  }
+
+  private void openAndAnnounce() {
     isStarted = true;
     try {
       open();
@@ -243,16 +253,12 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
       lease.cut();
       throw explain(e);
     }
-    enterChildren();
   }
 
   /** Tells the session what it does not know yet. The caller holds {@link #use}. */
   void announce() {
-    Told.Level due = told.lacking();
     try {
-      if (isOpen && due != null && sendAnnouncement()) {
-        told.sent(due);
-      }
+      told.catchUp();
     } catch (SQLException | RuntimeException e) {
       throw explain(e);
     }

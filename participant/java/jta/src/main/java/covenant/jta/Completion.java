@@ -28,12 +28,6 @@ final class Completion {
   /** How long the coordinator is asked about a transaction whose key a later run has reached. */
   private static final Duration CONFIRM_TIMEOUT = Duration.ofSeconds(1);
 
-  /**
-   * Up to this many commits at a time prepare their branches in parallel. With more, the processors
-   * are busy anyway, and handing a branch to another thread only costs time.
-   */
-  private static final int MAX_PARALLEL_COMMITS = Runtime.getRuntime().availableProcessors();
-
   private final Core core;
   private final Setup setup;
   private final State state;
@@ -91,7 +85,8 @@ final class Completion {
     }
     // Only a scan finishes the branch that a called service has in a resource.
     List<String> ofServices = work.resources();
-    boolean inParallel = setup.committing.incrementAndGet() <= MAX_PARALLEL_COMMITS;
+    boolean inParallel = setup.isWorthAThread(branches);
+    setup.committing.incrementAndGet();
     try {
       // Only the coordinator knows whether a database has lost an earlier run with the key.
       boolean mayCommitAlone = isOnlySql && core.key == null && core.resources.size() == 0;

@@ -14,6 +14,9 @@ import javax.sql.DataSource;
  * joins each transaction in which it is used later.
  */
 public final class CovenantDataSource implements DataSource {
+  /** A longer wait is worth a change of threads, however busy the processors are. */
+  private static final long NEAR_NANOS = 250_000;
+
   final String tag;
   final CovenantTransactionManager transactions;
 
@@ -29,6 +32,9 @@ public final class CovenantDataSource implements DataSource {
   private final DataSource pool;
   private final Setup setup;
   private volatile String product;
+
+  /** Whether an announcement has ever been answered as fast as only a near server can. */
+  private volatile boolean isNear;
 
   CovenantDataSource(
       String name,
@@ -63,6 +69,16 @@ public final class CovenantDataSource implements DataSource {
     CovenantTransaction transaction = transactions.getTransaction();
     return Guard.connection(
         transaction == null ? own(new Seat()) : within(transaction, new Seat()));
+  }
+
+  void noteAnnouncement(long nanos) {
+    if (nanos < NEAR_NANOS && !isNear) {
+      isNear = true;
+    }
+  }
+
+  boolean isNear() {
+    return isNear;
   }
 
   Handle own(Seat seat) throws SQLException {

@@ -116,6 +116,11 @@ final class PostgresBranch extends Branch {
   }
 
   @Override
+  boolean hasWork() {
+    return hasWork;
+  }
+
+  @Override
   boolean sendAnnouncement() throws SQLException {
     if (!hasWork) {
       return false;

@@ -3,6 +3,8 @@ package covenant.jta;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
+import java.util.List;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.ReentrantLock;
 
 /** Makes a single-database transaction global, when it first needs the coordinator. */
@@ -30,7 +32,10 @@ final class Promotion {
   volatile long timeoutMs = Limits.NONE;
 
   /** Null if an XAResource came first, or nothing did. */
-  private Branch first;
+  private volatile Branch first;
+
+  /** The transaction has become global, and nobody has set about telling the first branch. */
+  private final AtomicBoolean isFirstDue = new AtomicBoolean();
 
   private String firstName;
   private boolean isUsed;
@@ -52,7 +57,10 @@ final class Promotion {
     state.isGlobal = true;
   }
 
-  /** Gets a branch ready to open. If it cannot take part, the whole transaction fails. */
+  /**
+   * Lets a branch take part, and {@link #getReady} must follow. If it cannot take part, the whole
+   * transaction fails.
+   */
   void admit(Branch branch) {
     if (admitAsFirst(branch, branch.name)) {
       return;
@@ -65,7 +73,7 @@ final class Promotion {
         branch.isReadOnly = true;
         return;
       }
-      becomeGlobal();
+      widen();
       if (!state.isTest) {
         branch.identity = entry(branch.name).identity();
       }
@@ -110,6 +118,11 @@ final class Promotion {
 
   /** If this fails, so does the whole transaction. */
   void becomeGlobal() {
+    widen();
+    announceFirstDuring(null);
+  }
+
+  private void widen() {
     asking.lock();
     try {
       if (state.isGlobal) {
@@ -121,6 +134,7 @@ final class Promotion {
         askCoordinator();
         state.until = until;
       }
+      isFirstDue.set(first != null);
       state.isGlobal = true;
       core.branches().forEach(Branch::followDeadline);
     } catch (AbortedException e) {
@@ -128,17 +142,67 @@ final class Promotion {
     } finally {
       asking.unlock();
     }
-    if (first != null) {
-      announcing.lock();
-      // Its statement may wait for a lock, and the coordinator would not see a cycle through that.
-      // The wait ends at the latest when the connection is cut, soon after the deadline.
-      first.use.lock();
-      try {
-        first.announceUnlessStreaming();
-      } finally {
-        first.use.unlock();
-        announcing.unlock();
+  }
+
+  /** Runs a step that opens or announces a branch. Another one may take a lock right after that. */
+  void getReady(Branch branch, Runnable step) {
+    if (branch != first && branch.hasWork()) {
+      announceFirstDuring(step);
+      return;
+    }
+    step.run();
+    if (branch == first && state.isGlobal && !branch.told.isBehind()) {
+      isFirstDue.set(false);
+    }
+  }
+
+  /**
+   * Tells the first branch that the transaction has become global, if that is due. A step in
+   * another database, unless it is null, runs at the same time, so that they share a round trip.
+   */
+  private void announceFirstDuring(Runnable step) {
+    if (!isFirstDue.getAndSet(false)) {
+      if (step != null) {
+        step.run();
       }
+      return;
+    }
+    announcing.lock();
+    // Its statement may wait for a lock, and the coordinator would not see a cycle through that.
+    // The wait ends at the latest when the connection is cut, soon after the deadline.
+    first.use.lock();
+    try {
+      // If this thread is inside a call of that driver, a worker would wait for the driver's lock.
+      boolean isFree = step != null && first.use.getHoldCount() == 1;
+      boolean isForWorker = isFree && first.told.isBehind() && setup.isWorthAThread(List.of(first));
+      var job = isForWorker ? setup.background.start(this::announceFirst) : null;
+      try {
+        if (job == null) {
+          first.announceUnlessStreaming();
+        }
+        if (step != null) {
+          step.run();
+        }
+      } finally {
+        if (job != null) {
+          job.join();
+        }
+      }
+    } finally {
+      first.use.unlock();
+      announcing.unlock();
+    }
+    if (step != null) {
+      state.check();
+    }
+  }
+
+  /** A failure is left in the state, where the application's thread finds it. */
+  private void announceFirst() {
+    try {
+      first.announceUnlessStreaming();
+    } catch (RuntimeException e) {
+      first.explain(e);
     }
   }
 

@@ -26,6 +26,8 @@ final class Setup {
   /** How long AbandonTransaction is tried. It outlasts a takeover from a frozen owner. */
   private static final Duration ABANDON_TIMEOUT = Duration.ofSeconds(10);
 
+  private static final int PROCESSORS = Runtime.getRuntime().availableProcessors();
+
   /** The workers that may try for so long. The others must stay free to end local branches. */
   private final Semaphore patient = new Semaphore(64);
 
@@ -67,6 +69,14 @@ final class Setup {
           "there is no database '" + name + "'; give one of " + sources.keySet());
     }
     return source;
+  }
+
+  /**
+   * Whether a worker should wait for one of these branches, while the application's thread waits
+   * for another. If the processors are busy and the servers are near, that only costs time.
+   */
+  boolean isWorthAThread(List<Branch> branches) {
+    return committing.get() < PROCESSORS || branches.stream().anyMatch(one -> !one.source.isNear());
   }
 
   boolean hasName(String name) {

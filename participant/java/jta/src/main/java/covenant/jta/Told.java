@@ -1,9 +1,11 @@
 package covenant.jta;
 
+import java.sql.SQLException;
+
 /** What a branch's session has been told about its transaction, and what a rollback may undo. */
 final class Told {
   /** Each level includes the ones before it. */
-  enum Level {
+  private enum Level {
     NOTHING,
     /** In PostgreSQL, a setting that ends with the transaction, and so shows a hidden commit. */
     MARK,
@@ -23,10 +25,22 @@ final class Told {
     this.branch = branch;
   }
 
-  /** What the session should know, or null if it does. */
-  Level lacking() {
+  boolean isBehind() {
+    return now != due();
+  }
+
+  /** Tells an open session what it does not know yet, if it can take a statement. */
+  void catchUp() throws SQLException {
     Level due = due();
-    return now == due ? null : due;
+    if (now == due || !branch.isOpen) {
+      return;
+    }
+    long began = System.nanoTime();
+    if (branch.sendAnnouncement()) {
+      branch.source.noteAnnouncement(System.nanoTime() - began);
+      now = due;
+      lasting = hasSavepoint ? lasting : due;
+    }
   }
 
   private Level due() {
@@ -38,11 +52,6 @@ final class Told {
       return Level.TIMEOUTS;
     }
     return branch.isUnwrapped ? Level.MARK : Level.NOTHING;
-  }
-
-  void sent(Level level) {
-    now = level;
-    lasting = hasSavepoint ? lasting : level;
   }
 
   boolean hasMark() {
