@@ -35,6 +35,7 @@ use crate::joining::Joined;
 use crate::report::Reporter;
 use crate::{Database, Error};
 use commits::Commits;
+use pool::Pool;
 use progress::Writer;
 use requests::{Lane, Queue};
 use sweeps::Sweeps;
@@ -112,7 +113,7 @@ pub(crate) async fn run(
             Writer::new(joined.tables, joined.progress, joined.max_silence),
             joined.has_other_logs,
         ),
-        (joined.connection, joined.instance),
+        (Pool::new(joined.connection, activity.clone()), joined.instance),
     );
     let mut session = Session {
         machine: Agent::default(),

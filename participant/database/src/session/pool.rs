@@ -1,19 +1,23 @@
-//! Lends the connections of a session. It begins with one, opens more while requests wait, and closes them again.
+//! Lends the connections of a session. It begins with one, opens more while they are needed, and closes them again.
+//!
+//! Unless the agent is idle, it keeps one more than are needed. Otherwise a vote would wait for the sweep of each second,
+//! which has its connection for many round trips, or for a new connection.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::Error;
+use crate::activity::Activity;
 use crate::connection::Connection;
 
 /// The most connections of a session. Commits on several of them share fsyncs.
 pub(super) const MAX_CONNECTIONS: usize = 10;
 
-/// After this time without a waiting request, one connection is closed.
+/// A connection that was not needed for so long is closed, but only one at a time.
 const SPARE_TIME: Duration = Duration::from_secs(5);
 
 /// How long no connection is added after the server has refused one.
@@ -24,6 +28,7 @@ pub(super) struct Pool {
     /// One permit for each idle connection.
     turns: Semaphore,
     wanted: Notify,
+    activity: Activity,
 }
 
 struct State {
@@ -31,21 +36,25 @@ struct State {
     idle: VecDeque<Connection>,
     size: usize,
     waiting: usize,
+    /// The fewest that were idle since the pool last considered closing one.
+    fewest_idle: usize,
     grows_from: Instant,
 }
 
 impl Pool {
-    pub(super) fn new(first: Connection) -> Self {
+    pub(super) fn new(first: Connection, activity: Activity) -> Self {
         let state = State {
             idle: [first].into(),
             size: 1,
             waiting: 0,
+            fewest_idle: 0,
             grows_from: Instant::now(),
         };
         Self {
             state: Mutex::new(state),
             turns: Semaphore::new(1),
             wanted: Notify::new(),
+            activity,
         }
     }
 
@@ -79,7 +88,15 @@ impl Pool {
                 turn.ok()
             }
         };
-        let mut connection = pick(&mut self.state().idle).expect("each turn has a connection");
+        let mut connection = {
+            let mut state = self.state();
+            let picked = pick(&mut state.idle).expect("each turn has a connection");
+            state.fewest_idle = state.fewest_idle.min(state.idle.len());
+            if state.idle.is_empty() && state.size < MAX_CONNECTIONS {
+                self.wanted.notify_one();
+            }
+            picked
+        };
         let result = work(&mut connection).await;
         self.state().idle.push_back(connection);
         result
@@ -90,9 +107,12 @@ impl Pool {
     where
         F: Future<Output = Result<Connection, Error>>,
     {
+        let mut reviews = tokio::time::interval(SPARE_TIME);
+        reviews.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            if timeout(SPARE_TIME, self.wanted.notified()).await.is_err() {
-                self.close_one();
+            tokio::select! {
+                () = self.wanted.notified() => {}
+                _ = reviews.tick() => self.review(),
             }
             while self.is_short() {
                 match open().await {
@@ -113,15 +133,35 @@ impl Pool {
         self.close_one();
     }
 
+    /// Whether a request would get a connection at once.
+    pub(super) fn has_idle(&self) -> bool {
+        self.turns.available_permits() > 0
+    }
+
+    fn spare(&self) -> usize {
+        usize::from(!self.activity.is_idle())
+    }
+
+    fn review(&self) {
+        if self.state().fewest_idle > self.spare() {
+            self.close_one();
+        }
+        let mut state = self.state();
+        state.fewest_idle = state.idle.len();
+    }
+
     fn is_short(&self) -> bool {
         let state = self.state();
-        state.waiting > 0 && state.size < MAX_CONNECTIONS && state.grows_from <= Instant::now()
+        state.idle.len() < state.waiting + self.spare()
+            && state.size < MAX_CONNECTIONS
+            && state.grows_from <= Instant::now()
     }
 
     fn add(&self, connection: Connection) {
         let mut state = self.state();
         state.size += 1;
-        state.idle.push_back(connection);
+        // It comes last in turn, because it has yet to prepare its statements.
+        state.idle.push_front(connection);
         self.turns.add_permits(1);
     }
 

@@ -54,7 +54,7 @@ pub(super) struct Work<'a> {
     /// Whether the database had marks of other logs when the session began.
     has_other_logs: bool,
     instance: Vec<Vec<String>>,
-    pool: Pool,
+    pub(super) pool: Pool,
     writers: Semaphore,
     calls: Semaphore,
 }
@@ -64,7 +64,7 @@ impl<'a> Work<'a> {
         (database, coordinator): (&'a Database, &'a Coordinator),
         tables: Tables,
         (progress, has_other_logs): (Writer, bool),
-        (connection, instance): (Connection, Vec<Vec<String>>),
+        (pool, instance): (Pool, Vec<Vec<String>>),
     ) -> Self {
         Self {
             coordinator,
@@ -74,7 +74,7 @@ impl<'a> Work<'a> {
             progress,
             has_other_logs,
             instance,
-            pool: Pool::new(connection),
+            pool,
             writers: Semaphore::new(MAX_WRITERS),
             calls: Semaphore::new(MAX_CALLS),
         }
