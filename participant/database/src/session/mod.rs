@@ -58,8 +58,8 @@ const MAX_ROUND: usize = 256;
 
 /// The result of something that the session started.
 enum Done {
-    /// The answers to these tasks, in order, and the lane that is free again.
-    Answers(Option<Lane>, Vec<Task>, Result<Vec<Answer>, Error>),
+    /// The answers to these tasks, in order, and the lane of their statement with the time that it took.
+    Answers(Option<(Lane, Duration)>, Vec<Task>, Result<Vec<Answer>, Error>),
     /// Whether the task's branches are certainly no longer prepared, and perhaps their proofs, which were read after that.
     Finished(Task, Result<(bool, Option<Answer>), Error>),
     /// The proofs that no caller waits for are read now.
@@ -326,8 +326,8 @@ impl<'a> Session<'a> {
     fn done(&mut self, done: Done) -> Result<(), Error> {
         match done {
             Done::Answers(lane, tasks, answers) => {
-                if let Some(lane) = lane {
-                    self.lanes[lane as usize].is_busy = false;
+                if let Some((lane, took)) = lane {
+                    self.lanes[lane as usize].ended(answers.is_ok().then_some(took));
                 }
                 let mut answers = self.tolerate(answers)?.unwrap_or_default().into_iter();
                 for task in tasks {

@@ -3,9 +3,12 @@
 //! Each request gets exactly one answer, from a snapshot that is newer than the request or, for the proof of a lone
 //! commit, newer than that commit.
 
+use std::time::Duration;
+
 use covenant_agent::{Answer, BranchId, Request, Task};
 use covenant_rules::Floor;
 use futures_util::FutureExt;
+use tokio::time::Instant;
 
 use super::work::Batch;
 use super::{Done, Session};
@@ -13,7 +16,13 @@ use super::{Done, Session};
 /// The most tasks whose requests share one statement.
 const MAX_BATCH: usize = 256;
 
-/// A kind of request of which one statement is under way at a time. Meanwhile the next batch grows.
+/// A server that has never answered a read faster is far away, so that its reads mostly wait for the network.
+const NEAR: Duration = Duration::from_micros(500);
+
+/// The most reads of one kind that are under way to such a server.
+const MAX_OVERLAP: usize = 4;
+
+/// A kind of request. While its statement is under way, the next batch grows, which saves the server's time.
 #[derive(Clone, Copy)]
 pub(super) enum Lane {
     List,
@@ -25,22 +34,34 @@ pub(super) enum Lane {
 #[derive(Default)]
 pub(super) struct Queue {
     pub(super) waiting: Batch,
-    pub(super) is_busy: bool,
+    under_way: usize,
+    is_near: bool,
 }
 
 impl Queue {
     /// The next batch, unless the lane is busy or empty. All its branches belong to one log.
-    fn take(&mut self) -> Option<Batch> {
+    fn take(&mut self, may_overlap: bool) -> Option<Batch> {
+        let room = if may_overlap && !self.is_near {
+            MAX_OVERLAP
+        } else {
+            1
+        };
         let log = |(_, branches): &(Task, Vec<BranchId>)| branches.first().map(|branch| branch.log);
-        let first = log(self.waiting.first().filter(|_| !self.is_busy)?);
+        let first = log(self.waiting.first().filter(|_| self.under_way < room)?);
         let count = self
             .waiting
             .iter()
             .take(MAX_BATCH)
             .take_while(|one| log(one) == first)
             .count();
-        self.is_busy = true;
+        self.under_way += 1;
         Some(self.waiting.drain(..count).collect())
+    }
+
+    /// Notes that one of its statements has ended. `took` is given if it has succeeded.
+    pub(super) fn ended(&mut self, took: Option<Duration>) {
+        self.under_way -= 1;
+        self.is_near |= took.is_some_and(|took| took < NEAR);
     }
 }
 
@@ -92,18 +113,21 @@ impl Session<'_> {
     /// Starts the next statement of each lane that is free.
     pub(super) fn start_batches(&mut self) {
         for lane in [Lane::List, Lane::Proofs, Lane::Promise] {
-            let Some(batch) = self.lanes[lane as usize].take() else {
+            // A read that had to wait for a connection anyway would only take it from a commit.
+            let may_overlap = !matches!(lane, Lane::Promise) && self.work.pool.has_idle();
+            let Some(batch) = self.lanes[lane as usize].take(may_overlap) else {
                 continue;
             };
             let (work, mark): (_, Floor) = (self.work, self.to_promise);
             self.start(async move {
+                let began = Instant::now();
                 let result = match lane {
                     Lane::List => work.list_prepared(&batch).await,
                     Lane::Proofs => work.read_proofs(batch[0].1[0].log, &batch).await,
                     Lane::Promise => work.promise(mark).await.map(|()| vec![Answer::Done; batch.len()]),
                 };
                 Done::Answers(
-                    Some(lane),
+                    Some((lane, began.elapsed())),
                     batch.into_iter().map(|(task, _)| task).collect(),
                     result,
                 )
