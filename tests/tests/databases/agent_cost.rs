@@ -1,10 +1,12 @@
-//! What keeps the agent cheap: early answers (A24), and work that does not grow with dead rows.
+//! What keeps the agent cheap: early answers (A24), work that does not grow with dead rows, and votes that wait for no other work.
 
 use covenant_agent::xa::Tag;
 use covenant_client::Outcome;
 use covenant_proto::v1::BranchState;
+use covenant_tests::chaos::proxy::Proxy;
 use covenant_tests::databases::{Database, Databases, Manual, ORDERS, Setup};
 use covenant_tests::prelude::*;
+use tokio::sync::watch;
 
 use crate::agent::{LONG, create_tables, has_no_proofs, hold, insert};
 
@@ -180,4 +182,79 @@ async fn an_agent_becomes_each_preparing_role_and_remembers_the_last() -> Result
     }
     // Only the agent's own role may delete them.
     eventually(async || has_no_proofs(orders).await).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_is_ready_for_a_vote_while_the_sweep_has_one() -> Result<()> {
+    let setup = Setup {
+        separate_agents: true,
+        ..Setup::default()
+    };
+    let databases = setup.start().await?;
+    let orders = &databases.orders;
+    let mut holder = orders.admin_session().await?;
+    holder.run("BEGIN; LOCK covenant_agent.proof").await?;
+    // Only the sweep reads that table. The connection that watches the locks serves no vote.
+    let sessions = "SELECT count(*) FILTER (WHERE wait_event_type = 'Lock' AND query LIKE 'SELECT%') \
+        * count(*) FILTER (WHERE state = 'idle' AND state_change < now() - interval '0.5 s' AND query NOT LIKE '%pg_blocking_pids%') \
+        FROM pg_stat_activity WHERE usename = 'app'";
+    eventually(async || {
+        ensure!(
+            orders.number(sessions).await? > 0,
+            "the agent has no connection to spare"
+        );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_look_at_a_far_database_does_not_wait_for_the_look_before_it() -> Result<()> {
+    let setup = Setup {
+        separate_agents: true,
+        ..Setup::default()
+    };
+    let mut databases = setup.start().await?;
+    create_tables(&databases).await?;
+    databases.agents.take().context("no agents")?.kill()?;
+    let (proxy, mut far) = (
+        Proxy::start(databases.orders.address).await?,
+        databases.orders.clone(),
+    );
+    far.address = proxy.address();
+    let mut first = databases.begin(LONG)?;
+    let gid = first
+        .prepare(&databases.orders, "INSERT INTO item VALUES (1)")
+        .await?
+        .for_postgres();
+    // The connection that has asked about the first branch, until its answer may pass.
+    let (held, is_released) = (watch::Sender::new(None), watch::Sender::new(false));
+    let shared = (held.clone(), is_released.subscribe());
+    proxy.tap(Box::new(move |chunk| {
+        let (held, mut is_released) = shared.clone();
+        if chunk.is_up && String::from_utf8_lossy(&chunk.bytes).contains(&gid) {
+            held.send_replace(Some(chunk.connection));
+        }
+        Box::pin(async move {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            if !chunk.is_up && *held.borrow() == Some(chunk.connection) {
+                is_released.wait_for(|is_so| *is_so).await.ok()?;
+            }
+            Some(chunk.bytes)
+        })
+    }));
+    let _agents = databases.agent_command(&[&far, &databases.stock]).spawn()?;
+    let mut second = databases.begin(LONG)?;
+    second
+        .prepare(&databases.orders, "INSERT INTO item VALUES (2)")
+        .await?;
+    databases.wait_joined().await?;
+    let overtake = async {
+        held.subscribe().wait_for(Option::is_some).await?;
+        second.execute().await?.is("COMMITTED")?;
+        is_released.send_replace(true);
+        anyhow::Ok(())
+    };
+    // The first would abort if it had to time out before the second could go on.
+    tokio::try_join!(first.execute(), overtake)?.0.is("COMMITTED")
 }
