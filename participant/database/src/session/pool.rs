@@ -115,12 +115,16 @@ impl Pool {
                 _ = reviews.tick() => self.review(),
             }
             while self.is_short() {
+                let is_spare = self.state().waiting == 0;
                 match open().await {
                     Ok(connection) => self.add(connection),
                     Err(error @ (Error::Moved | Error::Replaced | Error::Stored(_))) => return error,
                     Err(error) => {
                         tracing::debug!("the agent goes on without a further connection: {error}");
-                        self.make_room();
+                        match is_spare {
+                            true => self.pause_growth(),
+                            false => self.make_room(),
+                        }
                     }
                 }
             }
@@ -129,8 +133,12 @@ impl Pool {
 
     /// Gives a connection back to a server that may have no free one, and takes no other for a while.
     pub(super) fn make_room(&self) {
-        self.state().grows_from = Instant::now() + FULL_PAUSE;
+        self.pause_growth();
         self.close_one();
+    }
+
+    fn pause_growth(&self) {
+        self.state().grows_from = Instant::now() + FULL_PAUSE;
     }
 
     /// Whether a request would get a connection at once.
