@@ -1,5 +1,6 @@
 package covenant.jta;
 
+import static java.lang.System.Logger.Level.DEBUG;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
 import covenant.client.CovenantClient;
@@ -27,6 +28,9 @@ final class Directory {
    * coordinator's clock may be set.
    */
   private static final Duration RENEWAL_PAUSE = Duration.ofSeconds(5);
+
+  /** An answer that is used so soon before its renewal is renewed in the background. */
+  private static final Duration AHEAD = Duration.ofSeconds(2);
 
   /** The pause between two tries in the background, while there is no answer at all. */
   private static final Duration ASKING_PAUSE = Duration.ofMillis(500);
@@ -161,12 +165,16 @@ final class Directory {
     Entry old = entries.get(database);
     if (old != null) {
       long now = System.nanoTime();
-      if (now - old.renewAt < 0) {
+      if (now + AHEAD.toNanos() - old.renewAt < 0) {
         return old;
       }
       Entry paused =
           new Entry(old.log, old.identity, old.thenMs, old.received, now + RENEWAL_PAUSE.toNanos());
       if (!entries.replace(database, old, paused)) {
+        return old;
+      }
+      // So no transaction of a busy application waits for it.
+      if (now - old.renewAt < 0 && background.start(() -> renew(database)) != null) {
         return old;
       }
     }
@@ -182,6 +190,14 @@ final class Directory {
       throw isFinal(e)
           ? AbortedException.refused((RefusedException) e)
           : new TransactionAbortedException("COORDINATOR_UNREACHABLE", why, e);
+    }
+  }
+
+  private void renew(String database) {
+    try {
+      askOnce(database, RENEWAL_TIMEOUT);
+    } catch (CovenantException e) {
+      Background.LOG.log(DEBUG, "the old answer about " + database + " is kept", e);
     }
   }
 
