@@ -9,7 +9,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block
 
@@ -33,6 +33,12 @@ POLL_S = 0.005
 def key_in_use() -> Unknown:
     """The error for a wait for a key that has ended without an answer."""
     return Unknown("KEY_IN_USE", "another run holds the key, and may have committed; run again later")
+
+
+class Claim(NamedTuple):
+    """The claim of a key, as the first use of a database."""
+
+    lock_timeout: float
 
 
 class Branch(ABC):
@@ -75,6 +81,9 @@ class Branch(ABC):
         """Its id. A branch in PostgreSQL has one only when the transaction is global."""
         assert self.state.whole
         return self.state.whole.xa_id(self.name, self.number)
+
+    def foresee(self, first: object) -> None:  # noqa: B027
+        """Comes before `open`, if the statement or the `Claim` is known that will certainly follow it."""
 
     @abstractmethod
     async def open(self) -> None:

@@ -13,7 +13,7 @@ from covenant_client.waiting import Waiter
 
 from .._drivers import MysqlDriver, PostgresDriver
 from ..errors import Aborted, Error, Misuse, SetupError, Unknown
-from .branch import POLL_S, Branch, key_in_use
+from .branch import POLL_S, Branch, Claim, key_in_use
 from .directory import Entry
 from .failures import code_of_connecting
 from .formats import MAX_DURATION_MS, NO_LOG, Global
@@ -173,10 +173,12 @@ class Opening:
         with state.lock:
             state.is_global, state.until, state.lock_timeout = True, until, self._lock_timeout
 
-    async def branch(self, io: Waiter, handle: Scope, name: str, lease: Lease | None = None, key: str = "") -> Branch:
+    async def branch(
+        self, io: Waiter, handle: Scope, name: str, lease: Lease | None = None, key: str = "", first: object = None
+    ) -> Branch:
         """The branch in a database, which is opened at its first use, on `lease` if there is one.
 
-        With a `key` of its own, a connection becomes a further branch in the same database.
+        With a `key` of its own, a connection becomes a further branch in the same database. `first` is for `foresee`.
         """
         key = key or name
         with self.failing():
@@ -194,7 +196,7 @@ class Opening:
                 await io.sleep(POLL_S)
             try:
                 await self._before_opening(io, name)
-                return await self._open(io, key, name, lease or await self._borrow(io, name), depth)
+                return await self._open(io, key, name, lease or await self._borrow(io, name), depth, first)
             except BaseException as error:
                 if not isinstance(error, Error):
                     self.state.fail(Aborted("INTERRUPTED", f"opening the branch in {name} was interrupted"))
@@ -236,7 +238,7 @@ class Opening:
         why = "the driver's message is left out, because it may have a part of the password"
         raise Aborted("DATABASE_UNREACHABLE", f"there is no connection to {name}, and {why}; percent-encode that in a URL")
 
-    async def _open(self, io: Waiter, key: str, name: str, lease: Lease, depth: int) -> Branch:
+    async def _open(self, io: Waiter, key: str, name: str, lease: Lease, depth: int, first: object) -> Branch:
         state = self.state
         kind: type[Branch] = PlainBranch
         if not (state.is_test and lease.is_enclosed):
@@ -258,6 +260,8 @@ class Opening:
             self._name_whole(None if state.is_test else await self.setup.directory.any_entry(io, name, state.left_s() / 2))
 
         async def open_it(one: Branch) -> None:
+            if first is not None:
+                one.foresee(first)
             await one.open()
             if state.is_test and isinstance(one.driver, PostgresDriver):
                 one.notifications = Notifications(one.driver, one.number)
@@ -281,7 +285,7 @@ class Opening:
                     raise self.state.own(key_in_use())
                 await io.sleep(POLL_S)
             return self.recorded.keys.get(key)
-        branch = await self.branch(io, self.state.root, database)
+        branch = await self.branch(io, self.state.root, database, first=Claim(self._lock_timeout))
         branch.identity = entry.identity if (entry := self.setup.directory.cached(database)) else ""
         try:
             earlier: str | None = (await self.steps(io, [branch], lambda one: one.claim(key, self._lock_timeout)))[0]

@@ -6,12 +6,11 @@ import math
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import cache
 from typing import Any
 
 from .._drivers import Commit, PostgresDriver, Status, as_text, filled
 from ..errors import Aborted, Conflict, Error, Misuse, SetupError, Unknown
-from .branch import Branch, key_in_use
+from .branch import Branch, Claim, key_in_use
 from .formats import label_of
 from .notifications import ADVICE
 from .settings import Server, Settings
@@ -50,10 +49,6 @@ _GRANTS = (
     "GRANT USAGE ON SCHEMA covenant_agent TO app; GRANT SELECT ON covenant_agent.identity TO app; "
     "GRANT SELECT, INSERT ON covenant_agent.proof, covenant_agent.key TO app"
 )
-_BEFORE_CLAIM = (
-    "SELECT CASE WHEN set_config('covenant.lock_timeout', current_setting('lock_timeout'), true)::interval "
-    "NOT BETWEEN '1ms' AND %s::interval THEN set_config('lock_timeout', %s, true) END"
-)
 
 
 def _milliseconds(shown: Any) -> int:
@@ -66,14 +61,23 @@ def _setting(seconds: float) -> int | None:
     return max(1, math.ceil(seconds * 1000)) if seconds * 1000 <= _MAX_SETTING_MS else None
 
 
-@cache
-def _selecting(texts: tuple[str, ...], timeouts: tuple[str, ...]) -> str:
-    """Sets each text, and each timeout unless the session's own is shorter. It takes the value of a timeout twice."""
-    columns = [f"set_config('{name}', %s, true)" for name in texts]
-    for name in timeouts:
-        is_looser = f"current_setting('{name}')::interval NOT BETWEEN '1ms' AND %s::interval"
-        columns.append(f"CASE WHEN {is_looser} THEN set_config('{name}', %s, true) END")
+def _lowering(name: str, now: str, ms: int) -> str:
+    """Sets a timeout, unless its value `now` is shorter."""
+    return (
+        f"CASE WHEN {now}::interval NOT BETWEEN '1ms' AND '{ms}ms'::interval THEN set_config('{name}', '{ms}ms', true) END"
+    )
+
+
+def _selecting(texts: Mapping[str, str], timeouts: Mapping[str, int]) -> str:
+    """Sets each text, and each timeout unless the session's own is shorter."""
+    columns = [f"set_config('{name}', '{text}', true)" for name, text in texts.items()]
+    columns += (_lowering(name, f"current_setting('{name}')", ms) for name, ms in timeouts.items())
     return f"SELECT concat({', '.join(columns)})"
+
+
+def _before_claim(lock_timeout: float) -> str:
+    saving = "set_config('covenant.lock_timeout', current_setting('lock_timeout'), true)"
+    return f"SELECT {_lowering('lock_timeout', saving, _setting(lock_timeout) or _MAX_SETTING_MS)}"
 
 
 class PostgresBranch(Branch):
@@ -89,6 +93,8 @@ class PostgresBranch(Branch):
     _is_mark_late = False
     """Such a rollback may undo the mark. Any other is never set again, because that would hide the transaction's end."""
     has_snapshot = False
+    _claim_wait: float | None = None
+    """The lock timeout of the claim for which `open` has got the session ready."""
     _early: tuple[str, ...] | None = ()
     """All statements so far, if they have left nothing that a new begin could not repeat."""
     is_blank = True
@@ -114,10 +120,31 @@ class PostgresBranch(Branch):
         if self.driver.is_in_transaction():
             raise self.in_transaction_already()
 
+    def foresee(self, first: object) -> None:
+        if isinstance(first, Claim):
+            self._claim_wait = first.lock_timeout
+            self.expect("SELECT")
+        elif any(self._wanted()) and first_word(self.driver.text_of(first)) in QUERIES:
+            self.expect(first)
+
     async def open(self) -> None:
         self._check_outside()
+        wanted, statements = self._wanted(), []
+        # A query follows, so whatever must precede it can travel with BEGIN. The server skips it if that fails.
+        if announces := self.has_snapshot and any(wanted):
+            statements.append(_selecting(*self._lacking()))
+        if self._claim_wait is not None:
+            statements.append(_before_claim(self._claim_wait))
         self.is_open = True
-        await self.driver.begin()
+        try:
+            await self.driver.begin("; ".join(statements))
+        except self.driver.errors:
+            if not (statements and self.driver.is_in_transaction()):
+                raise
+            with self._own():
+                raise
+        if announces:
+            self._announced, self._has_mark = wanted, True
         self.hook_commit_and_rollback()
 
     def adopt(self, has_written: bool) -> None:
@@ -173,22 +200,24 @@ class PostgresBranch(Branch):
         is_due = lacks_mark or super().needs_announcement() or self._is_undone()
         return is_due and not self.is_blank and self.driver.status() is Status.IN_TRANSACTION
 
-    async def announce(self) -> None:
-        state, before = self.state, self.driver.parameter("application_name")
-        texts = {}
+    def _lacking(self) -> tuple[dict[str, str], dict[str, int]]:
+        """The settings and the timeouts that the caller must send."""
+        state, texts = self.state, {}
         if not self._has_mark or (self._is_mark_late and self._is_undone()):
             texts["covenant.branch"], self._is_mark_late = "open", self._has_savepoint
         if state.whole and state.is_coordinated:
             texts["application_name"] = label_of(state.whole)
         limits_s = dict.fromkeys(("statement_timeout", "idle_in_transaction_session_timeout"), state.left_s())
         limits_s["lock_timeout"] = state.lock_timeout
-        timeouts = {name: ms for name, seconds in limits_s.items() if (ms := _setting(seconds))}
+        return texts, {name: ms for name, seconds in limits_s.items() if (ms := _setting(seconds))}
+
+    async def announce(self) -> None:
+        before, (texts, timeouts) = self.driver.parameter("application_name"), self._lacking()
         with self._own():
             if not self.has_snapshot:
                 await self._set_locally(texts, timeouts)
             elif texts or timeouts:
-                values = [*texts.values(), *(f"{ms}ms" for ms in timeouts.values() for _ in range(2))]
-                await self.driver.call(_selecting(tuple(texts), tuple(timeouts)), values)
+                await self.driver.call(_selecting(texts, timeouts))
         if self.is_touched and self.driver.parameter("application_name") != before:
             self._name_before = before
         self._has_mark, self._has_late_timeouts = True, self.is_touched and "application_name" not in texts
@@ -236,11 +265,11 @@ class PostgresBranch(Branch):
 
     async def claim(self, key: str, lock_timeout: float) -> str | None:
         self.has_written = True
-        wait = f"{_setting(lock_timeout) or _MAX_SETTING_MS}ms"
         await self._before_own_query()
         try:
             with self._own():
-                await self.driver.call(_BEFORE_CLAIM, [wait, wait])
+                if self._claim_wait is None:
+                    await self.driver.call(_before_claim(lock_timeout))
                 rows = await self.driver.ask(_CLAIM, [key.encode().hex(), self.state.id, self.identity])
         except Error as error:
             if self._state_of(error) in (*_CONFLICTS, _CANCELLED):

@@ -191,8 +191,8 @@ class PostgresDriver(Driver):
         """What is known about any error."""
 
     @abstractmethod
-    async def begin(self) -> None:
-        """Begins a transaction with the connection's own isolation level and access mode."""
+    async def begin(self, then: str = "") -> None:
+        """Begins a transaction with the connection's own isolation level and access mode, and runs `then` in it."""
 
     def let_begin(self) -> None:
         """In place of `begin`, when the caller is about to run a statement with which the driver begins by itself."""
@@ -215,7 +215,7 @@ class PostgresDriver(Driver):
         """The rows of a query with values, as for `filled`."""
         return (await self.run(filled(sql, values))).rows
 
-    async def call(self, sql: str, values: Sequence[str]) -> None:
+    async def call(self, sql: str, values: Sequence[str] = ()) -> None:
         """As `ask`, without the rows."""
         # With a semicolon, no driver fetches them.
         await self.run(f"{filled(sql, values)};")

@@ -39,14 +39,14 @@ class Asyncpg(PostgresDriver):
     def saw(self, error: BaseException | None) -> None:
         self._has_failed = isinstance(error, asyncpg.PostgresError) or (self._has_failed and error is not None)
 
-    async def begin(self) -> None:
+    async def begin(self, then: str = "") -> None:
         modes = []
         self.adopt()
         if adapter := self.adapter:
             if self._level not in (None, "autocommit"):
                 modes.append(f"ISOLATION LEVEL {str(self._level).replace('_', ' ')}")
             modes += ["READ ONLY"] * bool(adapter.readonly) + ["DEFERRABLE"] * bool(adapter.deferrable)
-        await self.run(" ".join(["BEGIN", *modes]))
+        await self.run(" ".join(["BEGIN", *modes]) + (then and f"; {then}"))
 
     def adopt(self) -> None:
         if self._has_begun:

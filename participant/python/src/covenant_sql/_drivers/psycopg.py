@@ -43,14 +43,14 @@ class Psycopg(PostgresDriver):
         else:
             self.raw.autocommit = value
 
-    async def begin(self) -> None:
+    async def begin(self, then: str = "") -> None:
         level = self.raw.isolation_level
         modes = [f"ISOLATION LEVEL {level.name.replace('_', ' ')}"] if level else []
         if self.raw.read_only is not None:
             modes.append("READ ONLY" if self.raw.read_only else "READ WRITE")
         if self.raw.deferrable is not None:
             modes.append("DEFERRABLE" if self.raw.deferrable else "NOT DEFERRABLE")
-        await self.run_outside(" ".join(["BEGIN", *modes]))
+        await self.run_outside(" ".join(["BEGIN", *modes]) + (then and f"; {then}"))
 
     async def commit(self, check: str) -> Commit:
         functions: list[str | None] = []

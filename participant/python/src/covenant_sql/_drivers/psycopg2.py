@@ -31,9 +31,11 @@ class Psycopg2(PostgresDriver):
             cursor.execute(sql)
             return Answer(cursor.fetchall() if cursor.description else ())
 
-    async def begin(self) -> None:
+    async def begin(self, then: str = "") -> None:
         self.raw.autocommit = False
         self.let_begin()
+        if then:
+            await self.run(then)
 
     def let_begin(self) -> None:
         # It sends only BEGIN, and this id is never used.

@@ -268,8 +268,8 @@ class Router:
         """Whether it is in a transaction that its session's `commit()` ends."""
         return bool(self._joined()) and not self._is_in_block()
 
-    def route(self, statement: object) -> tuple[Any, Branch | None]:
-        """The pool's connection on which a statement runs, and its branch if it is in one."""
+    def route(self, statement: object, is_next: bool = False) -> tuple[Any, Branch | None]:
+        """The pool's connection on which a statement runs, and its branch if it is in one. `is_next` says it runs now."""
         if self._is_closed:
             raise self.dialect.loaded_dbapi.InterfaceError("the connection is closed")
         core = self._user.core_for(self, statement) if self._user else self._core_without_session()
@@ -278,7 +278,7 @@ class Router:
         if core:
             core.state.check()
             if core is not self._core:
-                self._join(core)
+                self._join(core, statement if is_next else None)
             assert self._branch and isinstance(self._branch.lease, Lent)
             return self._branch.lease.pooled, self._branch
         if not self._is_lent:
@@ -311,7 +311,7 @@ class Router:
             self._warn_once(f"{why}; call covenant_sql.sqlalchemy.manage() to let it join, or use covenant_sql.outside()")
         return None
 
-    def _join(self, core: Core) -> None:
+    def _join(self, core: Core, first: object) -> None:
         name, is_owned = name_in(core, self.dialect), bool(self._user and self._user.owns(core))
         assert name
         if not is_owned and self.has_earlier_work():
@@ -328,7 +328,7 @@ class Router:
         is_first = key not in core.branches and not core.is_opening(key)
         lease = self.lend() if key not in core.branches and (self._own is not None or self._options) else None
         try:
-            branch = wait(self.dialect.is_async, lambda io: core.branch(io, scope_in(core.state), name, lease, key))
+            branch = wait(self.dialect.is_async, lambda io: core.branch(io, scope_in(core.state), name, lease, key, first))
         except Error as error:
             if is_owned and (plain := as_driver_error(error, lease, self.dialect.loaded_dbapi)):
                 raise plain from None

@@ -29,7 +29,7 @@ class Routing(Protocol):
     dialect: Any
     seating: Seating
 
-    def route(self, statement: object) -> tuple[Any, Branch | None]: ...
+    def route(self, statement: object, is_next: bool = False) -> tuple[Any, Branch | None]: ...
 
     def direct_for(self, query: Query) -> Direct[Any] | None: ...
 
@@ -109,7 +109,7 @@ class Cursor:
                     result = getattr(real := self._on(pooled), method)(*arguments, **named)
                     self._router.note(Trace.WRITES, branch)
                     return self if result is real else result
-        pooled, branch = self._router.route(statement)
+        pooled, branch = self._router.route(statement, is_next=True)
         real = self._on(pooled)
         if is_mysql and not branch and may_lock_tables(statement):
             pooled.info[MAY_HAVE_TABLE_LOCKS] = True
