@@ -116,7 +116,7 @@ func (b *branch) open(ctx context.Context, children int, u use) *Error {
 	if err := b.identify(ctx); err != nil {
 		return err
 	}
-	if b.pool.isMySQL {
+	if b.pool.isMySQL && !t.isGlobal.Load() {
 		t.stampEarly(ctx, b.name)
 	}
 	for tries := 1; ; tries++ {

@@ -112,12 +112,8 @@ func deadlineOf(ctx context.Context) *time.Time {
 	return nil
 }
 
-// becomeGlobal comes before the use of a second database, a service, an operation or an event.
+// becomeGlobal comes before the use of a service, an operation or an event.
 func (s *scope) becomeGlobal() *Error {
-	t := s.transaction
-	if t.isGlobal.Load() {
-		return nil
-	}
 	open, err := s.widen()
 	for _, b := range open {
 		if err == nil {
@@ -128,9 +124,34 @@ func (s *scope) becomeGlobal() *Error {
 	return err
 }
 
+// becomeGlobalWhile comes before the use of a second database. The step that opens its branch takes no lock, so it shares a
+// round trip with the announcements of the others.
+func (s *scope) becomeGlobalWhile(opened *branch, step func() *Error) *Error {
+	open, err := s.widen()
+	if err != nil {
+		return s.transaction.fail(err)
+	}
+	open = slices.DeleteFunc(open, func(b *branch) bool { return b == opened })
+	announced := make(chan *Error, len(open))
+	for _, b := range open {
+		b.letStatementEnd()
+		go func() { announced <- b.announceIfFree() }()
+	}
+	err = step()
+	for range open {
+		if failure := <-announced; failure != nil {
+			err = cmp.Or(err, s.transaction.fail(failure))
+		}
+	}
+	return err
+}
+
 // widen returns the branches that may need an announcement.
 func (s *scope) widen() (open []*branch, _ *Error) {
 	t := s.transaction
+	if t.isGlobal.Load() {
+		return nil, nil
+	}
 	t.widening.Lock()
 	defer t.widening.Unlock()
 	if t.isGlobal.Load() {

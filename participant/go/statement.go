@@ -114,21 +114,29 @@ func (s *scope) statement(ctx context.Context, database string, u use) (*stateme
 		cancel()
 		t.leave()
 	}
-	if isAmongSeveral {
-		if err := s.becomeGlobal(); err != nil {
-			defer one.cancel()
-			return nil, t.fail(err)
+	hasTurn := false
+	getReady := func() *Error {
+		if err := one.branch.awaitTurn(ctx); err != nil {
+			return t.fail(one.branch.stepFailed(err))
 		}
+		hasTurn = true
+		return one.makeReady(u)
 	}
-	if err := one.branch.awaitTurn(ctx); err != nil {
-		defer one.cancel()
-		return nil, t.fail(one.branch.stepFailed(err))
+	var err *Error
+	if isAmongSeveral {
+		err = s.becomeGlobalWhile(one.branch, getReady)
+	} else {
+		err = getReady()
 	}
-	if err := one.makeReady(u); err != nil {
+	switch {
+	case err == nil:
+		return one, nil
+	case hasTurn:
 		one.leave()
-		return nil, err
+	default:
+		one.cancel()
 	}
-	return one, nil
+	return nil, err
 }
 
 func (s *statement) makeReady(u use) *Error {

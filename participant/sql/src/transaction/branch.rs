@@ -64,7 +64,7 @@ impl Handle {
             Ok(())
         };
         shared.step(open).await?;
-        shared.settle().await;
+        shared.clear_way().await;
         shared.change(|_| Ok(()))?;
         let (shared, scope) = (shared.clone(), scope.clone());
         Ok(Self {
@@ -94,7 +94,7 @@ impl Handle {
             scope.statements.fetch_add(1, SeqCst);
             Ok(Running(scope))
         })?;
-        shared.settle().await;
+        shared.clear_way().await;
         let mut slot = self.branch.session.lock().await;
         shared.change_in(scope, |state| {
             state.undone_conflict = None;

@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use covenant_agent::xa::{ROOT_BITS, XaId};
 use covenant_rules::Lineage;
 use futures_util::FutureExt;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::state::{Branch, Deadlines, Shared, State};
@@ -53,7 +54,8 @@ impl Shared {
     /// Starts to announce the branches that were opened before the transaction became global.
     ///
     /// That waits for a statement which is running, and so does the use of another database. Otherwise the statement could
-    /// be part of a deadlock across databases without its agent knowing whose it is.
+    /// be part of a deadlock across databases without its agent knowing whose it is. That use does not wait for
+    /// the answers, so they share a round trip.
     pub(super) fn announce(self: &Arc<Self>, state: &mut State) {
         if !self.has_coordinator()
             || std::mem::replace(&mut state.is_announced, true)
@@ -62,13 +64,17 @@ impl Shared {
             return;
         }
         let (shared, branches) = (self.clone(), state.branches.clone());
+        let (unsent, sent) = oneshot::channel();
         state.then(async move {
-            join_all(branches.iter().map(|branch| shared.announce_one(branch))).await;
+            let unsent = std::iter::repeat_n(Arc::new(unsent), branches.len());
+            let each = branches.iter().zip(unsent);
+            join_all(each.map(|(branch, unsent)| shared.announce_one(branch, unsent))).await;
         });
+        state.cleared = Some(sent.map(drop).boxed().shared());
     }
 
-    /// Each step's error fails the transaction.
-    async fn announce_one(&self, branch: &Branch) -> Result<(), Error> {
+    /// Each step's error fails the transaction. `unsent` is dropped when the announcement leaves.
+    async fn announce_one(&self, branch: &Branch, unsent: Arc<oneshot::Sender<()>>) -> Result<(), Error> {
         let plan = self.step(self.plan(&branch.database.name)).await?;
         let mut slot = self.step(branch.session.lock().map(Ok)).await?;
         let Some(session) = slot.as_mut().filter(|session| !session.plan().is_global) else {
@@ -79,7 +85,8 @@ impl Shared {
         if branch.failures().blocking.is_some() {
             return Ok(());
         }
-        let announced = self.step(session.announce(false)).await;
+        let sending = join(self.step(session.announce(false)), async { drop(unsent) });
+        let (announced, ()) = sending.await;
         announced.inspect_err(|_| *slot = None)
     }
 

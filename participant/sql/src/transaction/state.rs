@@ -70,6 +70,8 @@ pub(super) struct State {
     pub(super) is_announced: bool,
     /// Completes when that task has, and those of all ending children.
     settled: Option<future::Shared<BoxFuture<'static, ()>>>,
+    /// The same, except that it does not wait for the answers to those announcements.
+    pub(super) cleared: Option<future::Shared<BoxFuture<'static, ()>>>,
     /// A conflict that the transaction has outlived, until it goes on. If the block fails instead, this is why.
     pub(super) undone_conflict: Option<Error>,
     pub(super) trace: Option<TraceContext>,
@@ -125,6 +127,7 @@ impl State {
             task.await;
         });
         self.settled = Some(task.map(drop).boxed().shared());
+        self.cleared.clone_from(&self.settled);
     }
 
     /// A savepoint covers everything that follows it on its connection, so only the innermost child may use one.
@@ -265,6 +268,14 @@ impl Shared {
         let settled = self.state().settled.clone();
         if let Some(settled) = settled {
             settled.await;
+        }
+    }
+
+    /// Enough for a statement, which also waits for the lock of its own session.
+    pub(super) async fn clear_way(&self) {
+        let cleared = self.state().cleared.clone();
+        if let Some(cleared) = cleared {
+            cleared.await;
         }
     }
 

@@ -27,7 +27,7 @@ from .scope import Scope
 from .setup import Setup
 from .sources import Lease
 from .state import Member, State, worker
-from .steps import Step, clean_up, run_steps
+from .steps import Step, clean_up, meanwhile, run_steps
 from .urls import may_show_password
 
 TIMEOUT_S = 30.0
@@ -118,28 +118,33 @@ class Opening:
 
     async def become_global(self, io: Waiter) -> Global:
         """Comes before the use of a second database or a service, and before an operation or an event counts."""
+        await run_steps(io, await self._widen(io), Branch.catch_up_reserved, self.state.left_s())
+        if not self.state.is_test:
+            self.state.check()
+        return self._name_whole(None)
+
+    async def _widen(self, io: Waiter) -> list[Branch]:
+        """Makes the transaction global, and returns the branches that it has reserved for their announcement."""
         state = self.state
         if state.is_test:
             state.is_global = True
-            return self._name_whole(None)
+            self._name_whole(None)
+            return []
         if not state.is_global:
             await self._ask_about_branches(io)
         # Such a statement may wait for a lock. Going on could close a cycle that nobody would see.
         while any(branch.is_hidden_at_work() for branch in list(self.branches.values())):
             await io.sleep(POLL_S)
             state.check()
-        await self._announce_idle(io)
-        state.check()
-        return self._name_whole(None)
+        return self._reserve_idle(io)
 
-    async def _announce_idle(self, io: Waiter) -> None:
+    def _reserve_idle(self, io: Waiter) -> list[Branch]:
         with self.state.lock:
             self.state.check()
             self._is_put_off = any(one != worker() for one in self._nesting)
             if self._is_put_off:
-                return
-            idle = [branch for key, branch in self.branches.items() if key not in self._opening and _reserve(io, branch)]
-        await run_steps(io, idle, Branch.catch_up_reserved, self.state.left_s())
+                return []
+            return [branch for key, branch in self.branches.items() if key not in self._opening and _reserve(io, branch)]
 
     async def nesting(self, io: Waiter, step: Callable[[], Awaitable[None]]) -> None:
         """Begins or ends a child, in turn with the announcements that a call of another thread or task causes."""
@@ -155,7 +160,7 @@ class Opening:
         if self._is_put_off:
             # The step itself has succeeded, and a failed transaction raises at its next use.
             with suppress(Error):
-                await self._announce_idle(io)
+                await run_steps(io, self._reserve_idle(io), Branch.catch_up_reserved, self.state.left_s())
 
     async def _ask_about_branches(self, io: Waiter) -> None:
         """Checks that the coordinator knows the databases that are in use, and then applies the global limits."""
@@ -195,8 +200,19 @@ class Opening:
                         break
                 await io.sleep(POLL_S)
             try:
-                await self._before_opening(io, name)
-                return await self._open(io, key, name, lease or await self._borrow(io, name), depth, first)
+                self._start_clock()
+                earlier = await self._widen(io) if self._must_become_global else []
+                # Their announcements share a round trip with the opening, which takes no lock.
+                async with meanwhile(io, earlier, Branch.catch_up_reserved, self.state.left_s()):
+                    if self.state.is_coordinated and name not in self._identities:
+                        await self._entry(io, name)
+                    self.state.check()
+                    branch = await self._open(io, key, name, lease or await self._borrow(io, name), depth, first)
+                for member in self.members:
+                    await member.opened(io, branch)
+                if earlier:
+                    self.state.check()
+                return branch
             except BaseException as error:
                 if not isinstance(error, Error):
                     self.state.fail(Aborted("INTERRUPTED", f"opening the branch in {name} was interrupted"))
@@ -215,14 +231,6 @@ class Opening:
         self.branches[name] = branch = PostgresBranch(self.state, name, lease, self.setup.failures)
         branch.adopt(has_written)
         return branch
-
-    async def _before_opening(self, io: Waiter, name: str) -> None:
-        self._start_clock()
-        if self._must_become_global:
-            await self.become_global(io)
-        if self.state.is_coordinated and name not in self._identities:
-            await self._entry(io, name)
-        self.state.check()
 
     async def _borrow(self, io: Waiter, name: str) -> Lease:
         self.setup.source(name).check_use(self.state)
@@ -272,8 +280,6 @@ class Opening:
 
         await self.steps(io, [branch], open_it)
         lease.opened(branch)
-        for member in self.members:
-            await member.opened(io, branch)
         return branch
 
     async def _claim(self, io: Waiter, key: str, database: str) -> str | None:

@@ -12,8 +12,9 @@ import asyncio
 import math
 import threading
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from concurrent.futures import Future
+from contextlib import asynccontextmanager
 from typing import Any
 
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block, in_thread
@@ -131,6 +132,18 @@ async def run_steps(io: Waiter, branches: Sequence[Branch], step: Step, seconds:
         await _wait(io, jobs, 0)
         raise
     return [first, *await _wait(io, jobs, until - time.monotonic())]
+
+
+@asynccontextmanager
+async def meanwhile(io: Waiter, branches: Sequence[Branch], step: Step, seconds: float) -> AsyncIterator[None]:
+    """As `run_steps`, while the block works with other branches. It is for a step whose failure fails the transaction."""
+    jobs, until = {branch: _start(branch, step) for branch in branches}, time.monotonic() + seconds
+    try:
+        yield
+    except BaseException as error:
+        await _wait(io, jobs, until - time.monotonic() if isinstance(error, Exception) else 0)
+        raise
+    await _wait(io, jobs, until - time.monotonic())
 
 
 async def _wait(io: Waiter, started: dict[Branch, Future[Any] | asyncio.Task[Any]], seconds: float) -> list[Any]:
