@@ -35,7 +35,7 @@ const (
 
 // Newer releases of MariaDB set CONNECTION_ID() to 0 at a detached XA PREPARE, so a variable keeps the id.
 const (
-	myNotedID = "/*M! @covenant_connection := GREATEST(CAST(IFNULL(@covenant_connection, 0) AS UNSIGNED), */ CONNECTION_ID() /*M! ) */"
+	myNotedID = "@covenant_connection := GREATEST(CAST(IFNULL(@covenant_connection, 0) AS UNSIGNED), CONNECTION_ID())"
 	myOwnID   = "/*M! GREATEST(@covenant_connection, */ CONNECTION_ID() /*M! ) */"
 )
 
@@ -60,8 +60,8 @@ type mysqlSession struct {
 	isOpen, isActive bool
 	// hasRow and hasFence say what the branch has in covenant_session.
 	hasRow, hasFence, hasTriedFence bool
-	// ownTimeouts has the session's values of myTimeouts, and setTimeouts those that replaced them. 0 means unchanged.
-	ownTimeouts, setTimeouts [len(myTimeouts)]int64
+	// mayBeLowered says that raise is due.
+	mayBeLowered bool
 	// failed is the first failed statement that counts, and that no rollback to a savepoint has undone.
 	failed error
 	// savepoints has what failed was at each of the application's savepoints, and ownSavepoints at each of the library's.
@@ -115,45 +115,46 @@ func (m *mysqlSession) insertMatching(ctx context.Context, insert, identity stri
 	return err
 }
 
-// lower shortens the timeouts that are longer than the limits.
+// myVariables names a timeout, the session's own value of it, and the library's. That is NULL while it is not lowered.
+func myVariables(timeout string) (now, own, ours string) {
+	return "@@session." + timeout, "@covenant_own_" + timeout, "@covenant_" + timeout
+}
+
+// lowering is the statement that shortens the timeouts that are longer than the limits. The caller must send it.
+func (m *mysqlSession) lowering(l limits) string {
+	lock := min(cmp.Or(l.lock, l.left), cmp.Or(l.left, l.lock))
+	var changes []string
+	for i, most := range []time.Duration{lock, lock, l.left} {
+		if most > 0 {
+			now, own, ours := myVariables(myTimeouts[i])
+			least := fmt.Sprintf("CAST(LEAST(%s, %d) AS UNSIGNED)", now, int64((most-1)/time.Second)+1)
+			changes = append(changes, fmt.Sprintf("%s = IF(%s = %s, %[1]s, %[2]s), %[3]s = %s, SESSION %s = %[4]s", own, now, ours, least, myTimeouts[i]))
+		}
+	}
+	m.mayBeLowered = true
+	return "SET " + strings.Join(changes, ", ")
+}
+
 func (m *mysqlSession) lower(ctx context.Context, l limits) error {
 	if l.lock == 0 && l.left == 0 {
 		return nil
 	}
-	var now [len(myTimeouts)]int64
-	if err := m.lease.sql.QueryRowContext(ctx, "SELECT @@session."+strings.Join(myTimeouts[:], ", @@session.")).Scan(&now[0], &now[1], &now[2]); err != nil {
-		return err
-	}
-	lock := min(cmp.Or(l.lock, l.left), cmp.Or(l.left, l.lock))
-	var changes []string
-	for i, most := range []time.Duration{lock, lock, l.left} {
-		if seconds := int64((most-1)/time.Second) + 1; most > 0 && seconds < now[i] {
-			if now[i] != m.setTimeouts[i] {
-				m.ownTimeouts[i] = now[i]
-			}
-			m.setTimeouts[i], changes = seconds, append(changes, fmt.Sprintf("%s = %d", myTimeouts[i], seconds))
-		}
-	}
-	return m.set(ctx, changes)
+	return m.run(ctx, m.lowering(l))
 }
 
-// raise takes back what lower has set, unless the application has set something else since.
+// raise takes back what was lowered, unless the application has set something else since.
 func (m *mysqlSession) raise(ctx context.Context) error {
-	var changes []string
-	for i, name := range myTimeouts {
-		if m.setTimeouts[i] != 0 {
-			changes = append(changes, fmt.Sprintf("%s = CAST(IF(@@session.%[1]s = %d, %d, @@session.%[1]s) AS UNSIGNED)", name, m.setTimeouts[i], m.ownTimeouts[i]))
-		}
-	}
-	clear(m.setTimeouts[:])
-	return m.set(ctx, changes)
-}
-
-func (m *mysqlSession) set(ctx context.Context, changes []string) error {
-	if len(changes) == 0 {
+	if !m.mayBeLowered {
 		return nil
 	}
-	return m.run(ctx, "SET SESSION "+strings.Join(changes, ", "))
+	var changes []string
+	for _, timeout := range myTimeouts {
+		now, own, ours := myVariables(timeout)
+		changes = append(changes, fmt.Sprintf("SESSION %s = CAST(IF(%s = %s, %s, %[2]s) AS UNSIGNED), %[3]s = NULL", timeout, now, ours, own))
+	}
+	err := m.run(ctx, "SET "+strings.Join(changes, ", "))
+	m.mayBeLowered = err != nil
+	return err
 }
 
 func (m *mysqlSession) open(ctx context.Context, l limits) *Error {
@@ -175,16 +176,23 @@ func (m *mysqlSession) open(ctx context.Context, l limits) *Error {
 }
 
 func (m *mysqlSession) announce(ctx context.Context, l limits) (bool, *Error) {
-	err := m.lower(ctx, l)
-	if err == nil && l.isAnnounced {
-		// The agent reads this uncommitted row to learn which transaction the connection works for.
-		err = m.run(ctx, fmt.Sprintf("INSERT INTO covenant_session VALUES (%s, '%s')", myNotedID, m.id()))
+	if !l.isAnnounced {
+		return true, m.explainOwn(m.lower(ctx, l))
+	}
+	// The agent reads this uncommitted row to learn which transaction the connection works for.
+	// Only MariaDB can insert it in the same round trip, whatever the driver's settings are.
+	row := "INSERT INTO covenant_session VALUES (%s, '" + m.id().String() + "')"
+	result, err := m.lease.sql.ExecContext(ctx, "/*M! BEGIN NOT ATOMIC */ "+m.lowering(l)+" /*M! ; "+fmt.Sprintf(row, myNotedID)+"; END */")
+	if err == nil {
+		if count, _ := result.RowsAffected(); count == 0 { // This driver always knows it.
+			err = m.run(ctx, fmt.Sprintf(row, "CONNECTION_ID()"))
+		}
 	}
 	// The row is still there if a rollback to a savepoint did not reach it.
 	if errorNumber(err) == myDuplicate {
 		err = nil
 	}
-	m.hasRow = l.isAnnounced
+	m.hasRow = true
 	return true, m.explainOwn(err)
 }
 

@@ -1,10 +1,11 @@
 //! Writes down what a library sends to PostgreSQL: the first word of each statement, and `|` between two round trips.
+//! It also counts the round trips that the library waits for in turn, over all its databases.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use covenant_tests::chaos::proxy::{Chunk, Proxy};
+use covenant_tests::databases::{Database, Kind};
 use covenant_tests::prelude::*;
 
 /// How long each answer is held back. A request that comes meanwhile has not waited for it, and shares its round trip.
@@ -24,42 +25,67 @@ struct Session {
 struct Heard {
     sessions: HashMap<u64, Session>,
     words: Vec<String>,
+    /// The longest chain of requests so far in which each followed the answer to the one before.
+    waits: usize,
+    /// For each connection, the place of its last request in such a chain.
+    places: HashMap<u64, usize>,
 }
 
+#[derive(Default)]
 pub(crate) struct Wire {
-    proxy: Proxy,
+    proxies: Vec<Proxy>,
     heard: Arc<Mutex<Heard>>,
 }
 
 impl Wire {
-    pub(crate) async fn start(server: SocketAddr) -> Result<Self> {
-        let (proxy, heard) = (Proxy::start(server).await?, Arc::<Mutex<Heard>>::default());
-        let shared = heard.clone();
+    /// Returns the database's URL through this wire.
+    pub(crate) async fn connect(&mut self, database: &Database) -> Result<String> {
+        let (proxy, shared) = (Proxy::start(database.address).await?, self.heard.clone());
+        let is_postgres = database.kind == Kind::Postgres;
         proxy.tap(Box::new(move |chunk| {
             let heard = shared.clone();
             Box::pin(async move {
                 if !chunk.is_up {
                     tokio::time::sleep(DELAY).await;
                 }
-                heard.lock().expect("no tap panics").add(&chunk);
+                let mut heard = heard.lock().expect("no tap panics");
+                heard.count(&chunk);
+                if is_postgres {
+                    heard.add(&chunk);
+                }
                 Some(chunk.bytes)
             })
         }));
-        Ok(Self { proxy, heard })
+        let url = database.url_at(proxy.address());
+        self.proxies.push(proxy);
+        Ok(url)
     }
 
-    pub(crate) fn address(&self) -> SocketAddr {
-        self.proxy.address()
-    }
-
-    /// What was sent since the last call.
+    /// What was sent to PostgreSQL since the last call.
     pub(crate) fn take(&self) -> String {
         let words = std::mem::take(&mut self.heard.lock().expect("no tap panics").words);
         words.get(1..).unwrap_or_default().join(" ")
     }
+
+    /// The round trips so far. Those that were under way at the same time count as one.
+    pub(crate) fn waits(&self) -> usize {
+        self.heard.lock().expect("no tap panics").waits
+    }
 }
 
 impl Heard {
+    fn count(&mut self, chunk: &Chunk) {
+        // A pool checks or resets a connection when it likes: pgx with this text, and MySQL's with one of these commands.
+        let is_of_pool =
+            chunk.bytes.ends_with(b"-- ping\0") || matches!(chunk.bytes[..], [1, 0, 0, 0, 0x0e | 0x1f]);
+        let place = self.places.entry(chunk.connection).or_default();
+        match chunk.is_up {
+            true if is_of_pool => {}
+            true => *place = self.waits + 1,
+            false => self.waits = self.waits.max(*place),
+        }
+    }
+
     fn add(&mut self, chunk: &Chunk) {
         let session = self.sessions.entry(chunk.connection).or_default();
         let was_waiting = std::mem::replace(&mut session.is_waiting, chunk.is_up);

@@ -1,7 +1,7 @@
-//! The statements and round trips that a transaction costs in PostgreSQL.
+//! The statements and round trips that a transaction costs.
 
 use covenant_tests::chaos::proxy::Proxy;
-use covenant_tests::databases::{ORDERS, STOCK};
+use covenant_tests::databases::{Kind, ORDERS, STOCK};
 use covenant_tests::prelude::*;
 
 use super::Stage;
@@ -28,7 +28,7 @@ fn expected(language: Language) -> [&'static str; 4] {
             "BEGIN | INSERT | COMMIT",
             "BEGIN | INSERT | SELECT | SELECT PREPARE",
             "BEGIN | SELECT | INSERT | SELECT PREPARE",
-            "BEGIN | SELECT | SELECT | INSERT | COMMIT",
+            "BEGIN SELECT | SELECT | INSERT | COMMIT",
         ],
         Language::Rust => [
             "BEGIN SET | INSERT | SELECT COMMIT",
@@ -42,9 +42,9 @@ fn expected(language: Language) -> [&'static str; 4] {
 
 pub(super) async fn a_branch_sends_exactly_these_statements(stage: &mut Stage) -> Result<()> {
     let databases = &stage.shop.databases;
-    let wire = Wire::start(databases.orders.address).await?;
+    let mut wire = Wire::default();
     let line = Proxy::start(databases.coordinator.launch().address()).await?;
-    let urls = [databases.orders.url_at(wire.address()), databases.stock.url()];
+    let urls = [wire.connect(&databases.orders).await?, databases.stock.url()];
     let service = Service::start_with(stage.language, line, None, urls).await?;
     let mut keys = 0;
     for (case, expected) in expected(stage.language).into_iter().enumerate() {
@@ -66,6 +66,49 @@ pub(super) async fn a_branch_sends_exactly_these_statements(stage: &mut Stage) -
                 let sent = wire.take();
                 ensure!(sent == expected, "case {case} sent {sent}, and not {expected}");
             }
+            Ok(())
+        })
+        .await?;
+    }
+    stage.shop.settles().await
+}
+
+/// The round trips of one INSERT in each database until both are prepared, with PostgreSQL first and with MariaDB first.
+/// MySQL takes no block of statements, so it needs more.
+fn expected_waits(language: Language, stock: Kind) -> [usize; 2] {
+    match (language, stock) {
+        (Language::Go, Kind::Mariadb) => [14, 13],
+        (Language::Go, _) => [15, 14],
+        (Language::Java, Kind::Mariadb) => [12, 12],
+        (Language::Java, _) => [13, 13],
+        (Language::Python, Kind::Mariadb) => [10, 10],
+        (Language::Python, _) => [14, 13],
+        (Language::Rust, _) => [5, 5],
+    }
+}
+
+pub(super) async fn the_announcements_share_their_round_trips(stage: &mut Stage) -> Result<()> {
+    let databases = &stage.shop.databases;
+    let mut wire = Wire::default();
+    let urls = [
+        wire.connect(&databases.orders).await?,
+        wire.connect(&databases.stock).await?,
+    ];
+    let line = Proxy::start(databases.coordinator.launch().address()).await?;
+    let service = Service::start_with(stage.language, line, None, urls).await?;
+    let scripts = [write("waits"), only(STOCK, "waits").insert(ORDERS, "waits")];
+    for (script, expected) in scripts
+        .into_iter()
+        .zip(expected_waits(stage.language, databases.stock.kind))
+    {
+        let script = script.default_timeout();
+        eventually(async || {
+            let before = wire.waits();
+            service.run(&script).is("committed").await?;
+            stage.shop.expect_in(ORDERS, "waits");
+            stage.shop.expect_in(STOCK, "waits");
+            let waits = wire.waits() - before;
+            ensure!(waits == expected, "{waits} round trips, and not {expected}");
             Ok(())
         })
         .await?;

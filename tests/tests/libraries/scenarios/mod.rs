@@ -72,6 +72,7 @@ const SCENARIOS: &[(&str, Scenario)] = named![
     commits::the_coordinator_learns_the_key_and_which_branches_are_the_roots,
     commits::two_replicas_race_for_a_key,
     cost::a_branch_sends_exactly_these_statements,
+    cost::the_announcements_share_their_round_trips,
     single::only_a_second_database_needs_the_coordinator,
     single::only_a_second_database_needs_the_agents_tables,
     single::a_caught_error_has_the_databases_own_meaning,

@@ -6,9 +6,8 @@ shows this module every statement and every error of the connection.
 
 from __future__ import annotations
 
-import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
@@ -16,6 +15,7 @@ from .._drivers import Answer, MysqlDriver, as_text, settled
 from ..errors import Conflict, Error, Misuse, SetupError, Unknown, causes_of, marked
 from .branch import Branch, key_in_use
 from .formats import NO_LOG
+from .mysql_timeouts import LOCK_TIMEOUTS, Timeouts
 from .statements import first_word, may_have_several_results, only_mysql_statement, without_mysql_literals
 from .temporary import Statements
 
@@ -23,7 +23,7 @@ AGENT_TABLES = frozenset(f"covenant_{name}" for name in ("identity", "key", "mar
 
 _DUPLICATE, _NO_TABLE, _NO_SCHEMA, _NOT_ROLLED_BACK = 1062, 1146, 1046, 1196
 _NO_SUCH_XID, _WRONG_XA_STATE, OUTSIDE_XA = 1397, 1399, 1400
-_CANCELLED, _READ_ONLY = 1317, 1792
+_CANCELLED, _READ_ONLY, _IS_NULL = 1317, 1792, 1048
 ENDING_CONFLICTS = (1020, 1213, 1613, 1614, 3101)
 """They roll back the whole branch, with its savepoints."""
 CONFLICTS, _DENIED = (1205, 3572, *ENDING_CONFLICTS), (1044, 1142, 1143)
@@ -37,7 +37,6 @@ _GRANTS = (
     "GRANT SELECT ON covenant_identity TO app; GRANT INSERT ON covenant_proof TO app; "
     "GRANT SELECT, INSERT ON covenant_key TO app; GRANT SELECT, INSERT, DELETE ON covenant_session TO app"
 )
-_MAX_SETTING_S = 365 * 86_400
 _NAME = r"(?:`([^`]+)`|\"([^\"]+)\"|(\w+))\s*;?\s*"
 _SAVEPOINT = re.compile(rf"\s*SAVEPOINT\s+{_NAME}", re.IGNORECASE)
 _RELEASE = re.compile(rf"\s*RELEASE\s+SAVEPOINT\s+{_NAME}", re.IGNORECASE)
@@ -78,8 +77,7 @@ class MysqlBranch(Branch):
     """The first failed statement that counts, and that no rollback to a savepoint has undone."""
     _savepoints: dict[str, _Savepoint]
     _statements: Statements
-    _settings: dict[str, tuple[int, int]]
-    """The session's own value and ours, for each timeout that was lowered."""
+    _timeouts: Timeouts
 
     async def run_own(self, sql: str) -> Answer:
         await self._before_use(sql)
@@ -88,6 +86,15 @@ class MysqlBranch(Branch):
             return await self.driver.run(sql)
         finally:
             self._is_own = False
+
+    async def _run_all(self, statements: Sequence[str]) -> Answer:
+        """Stops at a failure, and has the warnings of the last one. Only MariaDB takes several from every driver."""
+        if len(statements) > 1 and self.driver.is_mariadb():
+            statements = [f"BEGIN NOT ATOMIC {'; '.join(statements)}; END"]
+        answer = Answer()
+        for statement in statements:
+            answer = await self.run_own(statement)
+        return answer
 
     @contextmanager
     def _own(self) -> Iterator[None]:
@@ -102,7 +109,7 @@ class MysqlBranch(Branch):
         return f"FROM covenant_identity{matches}"
 
     async def open(self) -> None:
-        self._savepoints, self._settings, self._statements = {}, {}, Statements()
+        self._savepoints, self._timeouts, self._statements = {}, Timeouts("branch"), Statements()
         try:
             await self._start()
         except self.driver.errors as error:
@@ -116,24 +123,6 @@ class MysqlBranch(Branch):
         await self.run_own(f"XA START {self.xa_id.for_mysql()}")
         self.is_open = self._is_started = True
 
-    async def _lower(self, limits_s: Mapping[str, float]) -> dict[str, tuple[int, int]]:
-        """Sets each timeout unless the session's own is shorter, and returns both values of those that it set."""
-        wanted = {name: max(1, math.ceil(seconds)) for name, seconds in limits_s.items() if seconds <= _MAX_SETTING_S}
-        own = (await self.run_own(f"SELECT {', '.join(f'@@session.{name}' for name in wanted)}")).rows[0] if wanted else ()
-        changed = {name: (int(old), wanted[name]) for name, old in zip(wanted, own, strict=True) if int(old) > wanted[name]}
-        if changed:
-            await self.run_own(f"SET SESSION {', '.join(f'{name} = {wanted[name]}' for name in changed)}")
-        return changed
-
-    async def _raise_again(self, changed: Mapping[str, tuple[int, int]]) -> None:
-        """Undoes `_lower`, except where the application has set a value of its own since."""
-        values = [
-            f"{name} = CAST(IF(@@session.{name} = {ours}, {own}, @@session.{name}) AS UNSIGNED)"
-            for name, (own, ours) in changed.items()
-        ]
-        if values:
-            await self.run_own(f"SET SESSION {', '.join(values)}")
-
     def _lacks_session_row(self) -> bool:
         return self.state.is_coordinated and not (self._has_session_row or self._is_read_only)
 
@@ -142,18 +131,15 @@ class MysqlBranch(Branch):
 
     async def announce(self) -> None:
         left_s = self.state.left_s()
-        locks = dict.fromkeys(("innodb_lock_wait_timeout", "lock_wait_timeout"), min(self.state.lock_timeout, left_s))
+        locks = dict.fromkeys(LOCK_TIMEOUTS, min(self.state.lock_timeout, left_s))
+        lowering = self._timeouts.lowering({**locks, "wait_timeout": left_s})
         with self._own():
-            for name, (own, ours) in (await self._lower({**locks, "wait_timeout": left_s})).items():
-                first, earlier = self._settings.get(name, (own, own))
-                self._settings[name] = first if earlier == own else own, ours
-            if self._lacks_session_row():
-                await self._insert_session_row()
+            await (self._insert_session_row(*lowering) if self._lacks_session_row() else self._run_all(lowering))
 
-    async def _insert_session_row(self) -> None:
+    async def _insert_session_row(self, *before: str) -> None:
         """By this row, the agent finds the transaction of a session that waits for a lock or holds one."""
         try:
-            await self.run_own(f"INSERT INTO covenant_session VALUES ({_NOTED_ID}, '{self.xa_id}')")
+            await self._run_all([*before, f"INSERT INTO covenant_session VALUES ({_NOTED_ID}, '{self.xa_id}')"])
         except self.driver.errors as error:
             if self.driver.number(error) not in (_READ_ONLY, _DUPLICATE):
                 raise
@@ -183,15 +169,15 @@ class MysqlBranch(Branch):
         """They differ for each branch, because a prepared one keeps its rows locked while its connection serves others."""
         return [f"{str(self.xa_id)[:-1]}!", f"{self.xa_id}~"]
 
-    async def _delete_session_rows(self) -> None:
+    def _deleting_session_rows(self) -> list[str]:
+        """The statements that the caller must send, or else roll the branch back."""
         # MySQL checks the rights on an alias in the selected database.
         table = f"{self._fenced_in}covenant_session"
         target = f"{table} FROM {table}" if self._fenced_in else f"s FROM {table} AS s"
         # For a list of ids, MySQL scans the connection's rows and locks the gaps between them.
-        for id in self._fence_ids() * bool(self._has_fences) + [str(self.xa_id)] * self._has_session_row:
-            own_row = f"connection_id = {_OWN_ID} AND xa_id = '{id}'"
-            await self.run_own(f"DELETE {target} FORCE INDEX (PRIMARY) WHERE {own_row}")
+        ids = self._fence_ids() * bool(self._has_fences) + [str(self.xa_id)] * self._has_session_row
         self._has_session_row = self._has_fences = False
+        return [f"DELETE {target} FORCE INDEX (PRIMARY) WHERE connection_id = {_OWN_ID} AND xa_id = '{id}'" for id in ids]
 
     async def before_query(self, sql: str) -> str | None:
         if self._is_own:
@@ -313,8 +299,9 @@ class MysqlBranch(Branch):
     async def claim(self, key: str, lock_timeout: float) -> str | None:
         self.is_touched = True
         with self._own():
-            changed = await self._lower(dict.fromkeys(("innodb_lock_wait_timeout", "lock_wait_timeout"), lock_timeout))
+            timeouts = Timeouts("claim")
             try:
+                await self._run_all(timeouts.lowering(dict.fromkeys(LOCK_TIMEOUTS, lock_timeout)))
                 return await self._claim(f"X'{key.encode().hex()}'")
             except self.driver.errors as error:
                 if self.driver.number(error) in (*CONFLICTS, _CANCELLED):
@@ -322,7 +309,7 @@ class MysqlBranch(Branch):
                 raise
             finally:
                 try:
-                    await self._raise_again(changed)
+                    await self._run_all(timeouts.restoring())
                 except self.driver.errors:
                     self.is_cut = True
 
@@ -365,9 +352,9 @@ class MysqlBranch(Branch):
     def failed_statement(self) -> Error | None:
         return self.failed_batch() or (self.swallowed(self._error) if self._error and self.state.is_global else None)
 
-    async def _undo(self, rollback: str) -> Misuse | None:
-        """Runs a rollback. It returns an error if a global transaction has changed a table that it could not undo."""
-        if not ((await self.run_own(rollback)).warnings and self.state.is_global):
+    async def _undo(self, *statements: str) -> Misuse | None:
+        """The last one is a rollback. It returns an error if a global transaction has changed a table beyond undoing."""
+        if not ((await self._run_all(statements)).warnings and self.state.is_global):
             return None
         if all(int(warning[1]) != _NOT_ROLLED_BACK for warning in (await self.run_own("SHOW WARNINGS")).rows):
             return None
@@ -385,8 +372,8 @@ class MysqlBranch(Branch):
         )
         return self.state.took_effect("NOT_TRANSACTIONAL", f"{why}; use InnoDB")
 
-    async def _roll_back_to(self, sql: str) -> None:
-        if partial := await self._undo(sql):
+    async def _roll_back_to(self, *statements: str) -> None:
+        if partial := await self._undo(*statements):
             raise partial
 
     @contextmanager
@@ -399,14 +386,14 @@ class MysqlBranch(Branch):
             is_rolled_back = self._error and not self.driver.is_closed()
             raise (self.swallowed(self._error) if is_rolled_back else self._explain_own(error)) from error
 
-    async def check_commit(self) -> None:
+    async def check_commit(self, proof: str = "", always: bool = False) -> None:
+        """It also inserts a `proof`, unless the branch is read-only and need not be prepared `always`."""
         with self._ending():
             if self._lacks_session_row():
                 # After a rollback to an unknown savepoint the row may be there, and deleting an absent one locks a gap.
                 await self._insert_session_row()
-            await self._delete_session_rows()
-            await self.run_own("SAVEPOINT covenant")
-            await self._roll_back_to("ROLLBACK TO covenant")
+            proofs = [proof] if proof and (always or not self._is_read_only) else []
+            await self._roll_back_to(*self._deleting_session_rows(), *proofs, "SAVEPOINT covenant", "ROLLBACK TO covenant")
         if failed := self.failed_statement():
             raise failed
 
@@ -415,15 +402,14 @@ class MysqlBranch(Branch):
         self._is_started = False
 
     async def prepare(self, always: bool) -> None:
-        await self.check_commit()
+        # In another database the id is NULL, which its column refuses.
+        name = f"(SELECT '{self.xa_id}' {self._matching()})"
+        await self.check_commit(f"INSERT INTO covenant_proof VALUES ({self.xa_id.deadline}, {name})", always)
         if self._is_read_only and not always:
             self.is_reader = True
             return
         with self._ending():
             await self._statements.drop_temporary_tables(self.run_own, self.name)
-            proof = f"INSERT INTO covenant_proof SELECT {self.xa_id.deadline}, '{self.xa_id}' {self._matching()}"
-            if (await self.run_own(proof)).changed != 1:
-                raise self.wrong_database()
             await self._end()
         detaching = "SET STATEMENT pseudo_slave_mode = 1 FOR " if self.driver.is_mariadb() else ""
         self.may_be_prepared = True
@@ -451,7 +437,7 @@ class MysqlBranch(Branch):
         if self.state.is_coordinated and not self.is_reader:
             await self.check_commit()
         with self._ending():
-            await self._delete_session_rows()
+            await self._run_all(self._deleting_session_rows())
             await self._end()
         try:
             await self.run_own(f"XA COMMIT {self.xa_id.for_mysql()} ONE PHASE")
@@ -483,8 +469,7 @@ class MysqlBranch(Branch):
         await settled(self.raw.autocommit(before))
 
     async def restore(self) -> None:
-        changed, self._settings = self._settings, {}
-        await self._raise_again(changed)
+        await self._run_all(self._timeouts.restoring())
         if self.driver.is_in_transaction() or self.driver.is_closed():
             raise self.in_transaction_already()
 
@@ -503,7 +488,7 @@ class MysqlBranch(Branch):
         return None
 
     def _explain_own(self, error: Exception) -> Error:
-        if (number := self.driver.number(error)) in (_NO_TABLE, _NO_SCHEMA):
+        if (number := self.driver.number(error)) in (_NO_TABLE, _NO_SCHEMA, _IS_NULL):
             return self.wrong_database()
         if number in _DENIED:
             return self.not_allowed(error, _GRANTS)

@@ -91,11 +91,14 @@ final class MysqlBranch extends Branch {
   @Override
   boolean sendAnnouncement() throws SQLException {
     try {
-      timeouts.lower(state.hasLockTimeout());
+      String lowering = timeouts.lowering(state.hasLockTimeout());
       if (state.isCoordinated() && !isReadOnly) {
         // The agent reads this uncommitted row to learn whose session waits for a lock.
-        run("INSERT IGNORE INTO covenant_session VALUES (" + NOTED_ID + ", '" + xaId() + "')");
+        String row = "(" + NOTED_ID + ", '" + xaId() + "')";
+        runBoth(lowering, "INSERT IGNORE INTO covenant_session VALUES " + row);
         sessionRows.add(xaId().toString());
+      } else {
+        run(lowering);
       }
     } catch (SQLException e) {
       if (e.getErrorCode() == MysqlErrors.IN_READ_ONLY_TRANSACTION) {
@@ -108,6 +111,14 @@ final class MysqlBranch extends Branch {
       }
     }
     return true;
+  }
+
+  /** Only MariaDB takes two statements in one round trip, whatever the driver's settings are. */
+  private void runBoth(String first, String second) throws SQLException {
+    run(isMariadb ? "BEGIN NOT ATOMIC " + first + "; " + second + "; END" : first);
+    if (!isMariadb) {
+      run(second);
+    }
   }
 
   /**
@@ -176,11 +187,11 @@ final class MysqlBranch extends Branch {
     if (state.hasLockTimeout()) {
       return insertKey(key, expected);
     }
-    timeouts.lower(true);
+    run(timeouts.lowering(true));
     String earlier = insertKey(key, expected);
     timeouts.restore();
     if (state.hasDeadline()) {
-      timeouts.lower(state.hasLockTimeout());
+      run(timeouts.lowering(state.hasLockTimeout()));
     }
     return earlier;
   }

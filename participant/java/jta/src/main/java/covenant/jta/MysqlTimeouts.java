@@ -1,49 +1,53 @@
 package covenant.jta;
 
 import java.sql.SQLException;
+import java.util.List;
+import java.util.StringJoiner;
 
-/** Lowers the timeouts of a session in MySQL or MariaDB, and restores them. */
+/**
+ * Lowers the timeouts of a session in MySQL or MariaDB, and restores them. A variable keeps the
+ * session's own value of each. It is NULL otherwise, so a lowering may fail at any point.
+ */
 final class MysqlTimeouts {
+  private static final List<String> NAMES =
+      List.of("innodb_lock_wait_timeout", "lock_wait_timeout", "wait_timeout");
+
+  private static final String SAVE = forEach("%2$s = IFNULL(%2$s, @@session.%1$s)");
+  private static final String RESTORE =
+      forEach("SESSION %1$s = CAST(IFNULL(%2$s, @@session.%1$s) AS UNSIGNED), %2$s = NULL");
+
   private final Branch branch;
-  private boolean isSaved;
+  private boolean mayBeLowered;
 
   MysqlTimeouts(Branch branch) {
     this.branch = branch;
   }
 
-  void lower(boolean limitsLocks) throws SQLException {
+  private static String forEach(String change) {
+    var changes = new StringJoiner(", ", "SET ", "");
+    NAMES.forEach(name -> changes.add(change.formatted(name, "@covenant_own_" + name)));
+    return changes.toString();
+  }
+
+  /** The statement that lowers them, which the caller must send. */
+  String lowering(boolean limitsLocks) {
     State state = branch.state;
     // These servers have no other timeout that would end a waiting statement at the deadline.
     long lockMs = Math.min(limitsLocks ? state.lockTimeoutMs() : Long.MAX_VALUE, state.leftMs());
-    String saving =
-        "@covenant_lock = @@session.innodb_lock_wait_timeout,"
-            + " @covenant_metadata = @@session.lock_wait_timeout,"
-            + " @covenant_wait = @@session.wait_timeout, ";
-    branch.run(
-        ("SET " + (isSaved ? "" : saving))
-            + (atMost("innodb_lock_wait_timeout", lockMs) + ", ")
-            + atMost("lock_wait_timeout", lockMs)
-            + (state.hasDeadline() ? ", " + atMost("wait_timeout", state.leftMs()) : ""));
-    isSaved = true;
+    mayBeLowered = true;
+    return (SAVE + atMost("innodb_lock_wait_timeout", lockMs) + atMost("lock_wait_timeout", lockMs))
+        + (state.hasDeadline() ? atMost("wait_timeout", state.leftMs()) : "");
   }
 
   private static String atMost(String setting, long ms) {
-    long seconds = (ms + 999) / 1000;
-    return "SESSION "
-        + setting
-        + " = CAST(LEAST(@@session."
-        + setting
-        + ", "
-        + seconds
-        + ") AS UNSIGNED)";
+    return (", SESSION " + setting + " = CAST(LEAST(@@session." + setting + ", ")
+        + ((ms + 999) / 1000 + ") AS UNSIGNED)");
   }
 
   void restore() throws SQLException {
-    if (isSaved) {
-      branch.run(
-          "SET SESSION innodb_lock_wait_timeout = @covenant_lock,"
-              + " lock_wait_timeout = @covenant_metadata, wait_timeout = @covenant_wait");
-      isSaved = false;
+    if (mayBeLowered) {
+      branch.run(RESTORE);
+      mayBeLowered = false;
     }
   }
 }
