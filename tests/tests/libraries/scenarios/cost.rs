@@ -82,7 +82,7 @@ fn expected_waits(language: Language, stock: Kind) -> [usize; 2] {
         (Language::Java, Kind::Mariadb) => [12, 12],
         (Language::Java, _) => [13, 13],
         (Language::Python, Kind::Mariadb) => [10, 10],
-        (Language::Python, _) => [14, 13],
+        (Language::Python, _) => [14, 14],
         (Language::Rust, _) => [5, 5],
     }
 }
