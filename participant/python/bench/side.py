@@ -60,7 +60,7 @@ def main(has_covenant: bool) -> None:
         from covenant_sql.sqlalchemy import manage
 
         manage(Covenant(os.environ["COVENANT_ENDPOINT"], by_name, follow_threads=False))
-    binds: dict[Any, Engine] = dict(zip((Order, *COUNTERS), by_name.values(), strict=False))
+    binds: dict[Any, Any] = dict(zip((Order, *COUNTERS), by_name.values(), strict=False))
     for line in sys.stdin:
         databases, seconds = line.split()
         counters, count, began = COUNTERS[: int(databases) - 1], 0, time.monotonic()
