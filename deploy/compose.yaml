@@ -1,4 +1,4 @@
-# A coordinator and two ledgers with mutual TLS. First put their credentials in ./tls: see "Run with Docker Compose" in docs/operating/install.md.
+# A coordinator and two ledgers with mutual TLS. First put their credentials in ./tls: see "Run with Docker Compose" in docs/operating/bank.md.
 name: covenant
 
 x-covenant: &covenant

@@ -1,4 +1,4 @@
-# A coordinator and two ledgers with mutual TLS. First create their secrets: see "Run on Kubernetes" in docs/operating/install.md.
+# A coordinator and two ledgers with mutual TLS. First create their secrets: see "Run on Kubernetes" in docs/operating/bank.md.
 #
 # replicas stays 1: a log has one writer.
 # publishNotReadyAddresses: participants and operators must reach a server that is not ready, to finish or repair its work.

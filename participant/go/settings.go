@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// This file reads and writes the settings by which an application may choose its tenant. docs/reference/reach.md lists them.
+// This file reads and writes the settings by which an application may choose its tenant. docs/reference/frameworks.md lists them.
 // Every value comes from the server. A text tells only when to ask, how long a change lasts, and the names of variables.
 
 const (

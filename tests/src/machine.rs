@@ -56,9 +56,9 @@ impl Machine {
         self.sh(line).timeout(Duration::from_secs(300)).exits(0).await
     }
 
-    /// Runs the lines of a section of docs/operating/install.md that start with one of these programs.
+    /// Runs the lines of a section of docs/operating/bank.md that start with one of these programs.
     pub async fn follow(&self, heading: &str, programs: &[&str]) -> Result<()> {
-        let lines = commands("install.md", heading)?.concat().replace(" /", " ./");
+        let lines = commands("bank.md", heading)?.concat().replace(" /", " ./");
         for line in lines.lines() {
             if programs.iter().any(|name| line.starts_with(name)) {
                 shell(line).dir(&self.root).exits(0).await?;

@@ -1,14 +1,15 @@
-//! What the tests of docs/operating/production.md share: its text, its databases and its application.
+//! What the tests of docs/operating/production.md and kubernetes.md share: their text, databases and application.
 
 use std::path::Path;
 
 use crate::databases::{Database, PASSWORD, Setup, USER};
 use crate::prelude::*;
 
-/// The code blocks in this language under a heading of the page.
+/// The code blocks in this language under a heading of either page.
 pub fn blocks(heading: &str, language: &str) -> Result<Vec<String>> {
-    let page = std::fs::read_to_string(repository().join("docs/operating/production.md"))?;
-    Ok(markdown::blocks(markdown::section(&page, heading)?, language))
+    let read = |page| std::fs::read_to_string(repository().join("docs/operating").join(page));
+    let pages = read("production.md")? + &read("kubernetes.md")?;
+    Ok(markdown::blocks(markdown::section(&pages, heading)?, language))
 }
 
 /// The README's two databases, on servers that ask for a password.

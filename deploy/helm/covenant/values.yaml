@@ -1,4 +1,4 @@
-# docs/operating/production.md shows how to use this chart. Below, NAME is the release's name, with "-covenant" at its
+# docs/operating/kubernetes.md shows how to use this chart. Below, NAME is the release's name, with "-covenant" at its
 # end unless it contains that word.
 
 image:

@@ -29,8 +29,8 @@ fn the_seeds_that_have_failed_pass() {
 
 #[test]
 fn the_manual_lists_every_case_that_is_excused() {
-    let guide = include_str!("../../../docs/guides/databases.md");
-    let (_, list) = guide.split_once("## What is not promised").unwrap();
+    let guide = include_str!("../../../docs/internals/losses.md");
+    let (_, list) = guide.split_once("## Losses that may go unnoticed").unwrap();
     for excuse in Excuse::value_variants() {
         assert!(list.contains(&format!("* **{}", excuse.words())), "{excuse:?}");
     }

@@ -1,6 +1,5 @@
 //! Checks that every link to a page of this repository resolves, whether it stands in a page, a message, a comment or an alert.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::Result;
@@ -24,7 +23,7 @@ fn anchor(heading: &str) -> String {
 }
 
 /// The targets of a page's links, without those to other sites.
-fn targets(text: &str) -> impl Iterator<Item = String> {
+pub(crate) fn targets(text: &str) -> impl Iterator<Item = String> {
     Parser::new_ext(text, Options::ENABLE_TABLES).filter_map(|event| match event {
         Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
             (!dest_url.contains("://")).then(|| dest_url.into_string())
@@ -88,6 +87,7 @@ fn every_page_that_is_mentioned_exists() -> Result<()> {
     let files = sources(&Vec::from_iter(endings.split(' ')))?;
     let roots = [
         "",
+        "docs",
         "docs/guides",
         "docs/operating",
         "docs/reference",
@@ -136,15 +136,17 @@ fn every_section_of_the_runbook_that_a_message_names_exists() -> Result<()> {
 }
 
 #[test]
-fn the_index_lists_every_page_of_the_manual() -> Result<()> {
-    let pages = sources(&[".md"])?;
-    let in_docs = pages
-        .iter()
-        .filter_map(|page| Some((page.name.strip_prefix("docs/")?, &page.text)));
-    let mut pages = BTreeMap::from_iter(in_docs);
-    let index = pages.remove("README.md").unwrap();
-    let listed = BTreeSet::from_iter(targets(index));
-    let missing = Vec::from_iter(pages.keys().filter(|page| !listed.contains(**page)));
-    assert!(missing.is_empty(), "docs/README.md does not list {missing:?}");
+fn every_link_that_a_release_prints_still_resolves() -> Result<()> {
+    let links = std::fs::read_to_string(repository().join("tests/fixtures/released-links.txt"))?;
+    let mut links = Vec::from_iter(links.lines().filter(|line| !line.starts_with('#')));
+    assert!(links.len() > 80, "{links:?}");
+    links.retain(|link| match link.split_once(", ") {
+        Some((page, name)) => {
+            let text = std::fs::read_to_string(repository().join(page)).unwrap_or_default();
+            !headings(&text).any(|heading| heading.split(", ").any(|one| one == name))
+        }
+        None => fault(repository(), link).is_some(),
+    });
+    assert!(links.is_empty(), "keep a page or a heading for {links:#?}");
     Ok(())
 }

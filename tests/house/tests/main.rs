@@ -2,10 +2,12 @@
 //!
 //! It reads sources as text, so it cannot see what a macro makes, and it takes a crate's word for its features.
 
+mod codes;
 mod columns;
 mod examples;
 mod imports;
 mod links;
+mod manual;
 mod modules;
 mod versions;
 mod wrapping;

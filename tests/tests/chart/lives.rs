@@ -13,7 +13,7 @@ use covenant_tests::production::{Shop, blocks};
 use crate::api::{Api, CHART};
 use crate::pods::Pods;
 
-const INSTALL: &str = "### Install the chart";
+const INSTALL: &str = "## Install the chart";
 
 /// The manual's values, on these databases.
 fn save_values(api: &Api, shop: &Shop, change: impl Fn(String) -> String) -> Result<()> {
@@ -191,7 +191,7 @@ async fn a_cluster_outlives_an_upgrade_a_kill_and_lost_volumes_and_is_restored_a
         let (backed_up, copy) = (application.placed.get(), shop.empty().await?);
         application.order().await?;
         save_values(api, &copy, |values| values + "etcd: { prefix: restored }")?;
-        pods.run_lines(blocks("### Restore a site", "sh")?.concat().lines()).await?;
+        pods.run_lines(blocks("## Restore a site", "sh")?.concat().lines()).await?;
         copy.has_sold(backed_up).await?;
         Application::new(api, &copy, backed_up).await?.goes_through(&copy, is_healthy(pods)).await?;
         let first = operator(api, "tx show --key order-0").await?.json(0).await?;
@@ -228,7 +228,7 @@ async fn one_coordinator_gets_no_second_log_and_moves_to_etcd_as_root() -> Resul
             .exits(1)
             .await?
             .says(&["set maintenance=true"])?;
-        pods.run_lines(blocks("### Add high availability later", "sh")?.concat().lines())
+        pods.run_lines(blocks("## Add high availability later", "sh")?.concat().lines())
             .await?;
         pods.process("covenant-1")?.says(&["copying a replica"]).await?;
         let application = Application::new(api, shop, application.placed.get()).await?;

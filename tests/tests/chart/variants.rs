@@ -82,7 +82,7 @@ async fn the_api_server_accepts_each_variant_and_helm_refuses_wrong_values() -> 
     }
     std::fs::write(
         api.path("shop.yaml"),
-        blocks("### Use cert-manager", "yaml")?.concat(),
+        blocks("## Use cert-manager", "yaml")?.concat(),
     )?;
     api.run(&format!("{APPLY} shop.yaml")).await?;
 

@@ -7,12 +7,14 @@ use covenant_tests::prometheus::Prometheus;
 
 use super::{watched_cluster, watched_plan};
 
-/// The runbook, and the procedures on the ledger's page.
+/// The runbook, and the procedures on other pages.
 fn text() -> Result<String> {
     let read = |page: &str| std::fs::read_to_string(repository().join(page));
     let ledger = read("docs/reference/ledger.md")?;
     let procedures = markdown::section(&ledger, "## Operating a ledger")?;
-    Ok(read("docs/operating/runbook.md")? + "\n## Ledgers\n" + procedures)
+    let pages =
+        ["runbook", "saga-recovery", "maintenance"].map(|page| read(&format!("docs/operating/{page}.md")));
+    Ok(pages.into_iter().collect::<Result<String, _>>()? + "\n## Ledgers\n" + procedures)
 }
 
 /// The sections of [`text`] by what their headings name.
@@ -23,11 +25,7 @@ impl Runbook {
         let text = text()?;
         let mut sections = BTreeMap::new();
         for (heading, section) in markdown::sections(&text) {
-            for name in heading
-                .strip_prefix("### ")
-                .into_iter()
-                .flat_map(|names| names.split(", "))
-            {
+            for name in heading.trim_start_matches(['#', ' ']).split(", ") {
                 sections.insert(name.to_owned(), section.to_owned());
             }
         }
@@ -160,8 +158,15 @@ async fn from_the_alert_to_settled_books_by_the_commands_of_the_runbook_alone() 
     .await?;
     let code = "HEURISTIC_DAMAGE";
     ensure!(runbook.section(&alert)?.contains(code));
+    ensure!(
+        runbook
+            .section(code)?
+            .contains("ledger.md#correct-a-manual-decision")
+    );
     for block in 0..3 {
-        follow(&cluster, code, block).await?.exits(0)?;
+        follow(&cluster, "Correct a manual decision", block)
+            .await?
+            .exits(0)?;
     }
     ensure!(cluster.bob().await? == 100_000);
     // It sees that this is done, and does not have it done once more.

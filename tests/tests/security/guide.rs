@@ -1,4 +1,4 @@
-//! Runs the commands of docs/operating/security.md from an empty directory, on three network namespaces.
+//! Runs the commands of docs/operating/security.md, with the set-up of bank.md, from an empty directory, on three network namespaces.
 //!
 //! Only `ssh` is replaced: by a script that enters the host's namespace and home directory.
 
@@ -66,7 +66,7 @@ async fn three_machines_run_and_rotate_everything_without_a_failed_transfer_as_r
     let network = Network::new(root.path(), HOSTS)?;
     install_ssh(root.path(), &network)?;
     let sh = |lines: &str| shell(format!("PATH={:?}:$PATH\n{lines}", root.path())).dir(&empty);
-    let [issue, servers, first_use] = &commands("security.md", "Set up TLS")?[..] else {
+    let [issue, servers, first_use] = &commands("bank.md", "Set up TLS")?[..] else {
         bail!("expected three blocks");
     };
     sh(issue).exits(0).await?;

@@ -5,25 +5,41 @@ use covenant_operator::codes::{self, Code};
 
 use crate::html::{Block, Line, Page, Piece, Row, Section, anchor, capital, href};
 
-const TEXT: &str = include_str!("../../../docs/operating/runbook.md");
+/// The runbook, and the pages that have more of its procedures.
+const PAGES: [(&str, &str); 4] = [
+    (codes::RUNBOOK, include_str!("../../../docs/operating/runbook.md")),
+    (
+        "docs/operating/saga-recovery.md",
+        include_str!("../../../docs/operating/saga-recovery.md"),
+    ),
+    (
+        "docs/operating/maintenance.md",
+        include_str!("../../../docs/operating/maintenance.md"),
+    ),
+    (
+        "docs/reference/ledger.md",
+        include_str!("../../../docs/reference/ledger.md"),
+    ),
+];
 
-/// Its last part continues the runbook.
-const LEDGER: &str = include_str!("../../../docs/reference/ledger.md");
-
-/// The title and the text of each section.
+/// The title and the text of each section, without the ledger's tour and the runbook's pointers to the other pages.
 fn sections() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let of_ledger = LEDGER
-        .split("\n##")
-        .skip_while(|part| !part.starts_with(" Operating a ledger"));
-    let all = TEXT.split("\n##").chain(of_ledger);
+    let procedures = PAGES.into_iter().map(|(_, text)| {
+        let start = text.find("## Operating a ledger").unwrap_or(0);
+        &text[start..text.find("\n## On other pages").unwrap_or(text.len())]
+    });
+    let all = procedures.flat_map(|text| text.split("\n##"));
     all.filter_map(|part| part.trim_start_matches(['#', ' ']).split_once('\n'))
 }
 
 /// The anchor in a link to one of the embedded sections.
 fn embedded(link: &str) -> Option<&str> {
     let (file, anchor) = link.split_at(link.find('#')?);
-    let is_it = |page: &str| page.ends_with(file.trim_start_matches("../"));
-    (is_it(codes::RUNBOOK) || is_it("docs/reference/ledger.md")).then_some(anchor)
+    let file = file.trim_start_matches("../");
+    PAGES
+        .iter()
+        .any(|(page, _)| page.ends_with(file))
+        .then_some(anchor)
 }
 
 /// The URL of the section that has this name in its heading, or else of the code's entry in the catalogue.

@@ -3,7 +3,7 @@
 {{- with (lookup "v1" "ConfigMap" .Release.Namespace (include "covenant.name" .)).data -}}
 {{- $place := regexReplaceAll "^etcd://[^/]*" .log "etcd://" -}}
 {{- if and (ne $place (regexReplaceAll "^etcd://[^/]*" $log "etcd://")) (ne .maintenance "true") (not $.Values.maintenance) -}}
-{{- fail (printf "the log would change from %s to %s; set maintenance=true, and move it as docs/operating/production.md says" .log $log) -}}
+{{- fail (printf "the log would change from %s to %s; set maintenance=true, and move it as docs/operating/kubernetes.md says" .log $log) -}}
 {{- end -}}
 {{- end -}}
 apiVersion: v1

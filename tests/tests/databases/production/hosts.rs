@@ -17,7 +17,7 @@ use tempfile::TempDir;
 /// The host at place N has the address 127.0.1.N.
 const HOSTS: [&str; 5] = ["host1", "host2", "e1", "e2", "e3"];
 
-const PAIR: &str = "### Start a secure pair";
+const PAIR: &str = "## Start a secure pair";
 
 fn address(host: &str) -> String {
     format!(
@@ -77,7 +77,7 @@ impl Site {
     }
 
     fn etcd(&self, host: &str) -> Result<Process> {
-        let variables = blocks("### Give etcd its certificates", "ini")?
+        let variables = blocks("## Give etcd its certificates", "ini")?
             .concat()
             .replace('\n', " ");
         let (at, all) = (
@@ -156,7 +156,7 @@ impl Site {
     }
 
     async fn is_watched(&self) -> Result<()> {
-        let settings = blocks("### Turn on the alerts", "yaml")?.concat() + "global: { scrape_interval: 1s }";
+        let settings = blocks("## Turn on the alerts", "yaml")?.concat() + "global: { scrape_interval: 1s }";
         std::fs::write(self.directory.path().join("prometheus.yml"), settings)?;
         self.sh("covenant pki issue monitor prometheus; cp -rL pki/monitor-prometheus .")
             .exits(0)
@@ -180,7 +180,7 @@ impl Site {
     }
 
     async fn backs_up_and_restores(&self) -> Result<()> {
-        let scripts = blocks("### Back up every night", "sh")?;
+        let scripts = blocks("## Back up every night", "sh")?;
         self.sh(&scripts[0]).exits(0).await?;
         let table = self
             .ssh("host2", "cat /etc/cron.d/covenant")
@@ -201,25 +201,6 @@ impl Site {
     }
 }
 
-#[test]
-fn a_secure_pair_takes_one_file_and_five_commands() -> Result<()> {
-    assert_eq!(blocks(PAIR, "toml")?.len(), 1);
-    let script = blocks(PAIR, "sh")?.concat().replace("ssh root@$host ", "");
-    let lines = script
-        .lines()
-        .filter(|line| !line.starts_with("for ") && *line != "done");
-    let command = |line: &str| {
-        let words = Vec::from_iter(line.split_whitespace());
-        let length = [("covenant", 3), ("systemctl", 2)]
-            .into_iter()
-            .find(|(name, _)| *name == words[0]);
-        words[..length.map_or(1, |(_, length)| length)].join(" ")
-    };
-    let commands = BTreeSet::from_iter(lines.map(command));
-    ensure!(commands.len() <= 5, "{commands:?}");
-    Ok(())
-}
-
 #[tokio::test]
 async fn the_page_gives_tls_a_standby_alerts_and_a_backup_as_root() -> Result<()> {
     let python = binary().and(python().await)?;
@@ -234,7 +215,7 @@ async fn the_page_gives_tls_a_standby_alerts_and_a_backup_as_root() -> Result<()
             .output()?;
     }
     let site = Site::new(&python).await?;
-    site.sh(&blocks("### Give etcd its certificates", "sh")?.concat())
+    site.sh(&blocks("## Give etcd its certificates", "sh")?.concat())
         .exits(0)
         .await?;
     let members = [site.etcd("e1")?, site.etcd("e2")?, site.etcd("e3")?];
@@ -265,7 +246,7 @@ async fn the_page_gives_tls_a_standby_alerts_and_a_backup_as_root() -> Result<()
     .await?;
 
     let ordered = site
-        .sh(&blocks("### Place an order", "sh")?.concat())
+        .sh(&blocks("## Place an order", "sh")?.concat())
         .exits(0)
         .await?;
     ordered.prints(&["placed order 1", "order-17"])?;

@@ -31,7 +31,7 @@ const PAGES: &str = "\
 /books?run=yes | Compared
 /audit | admin | *
 /certificates | coordinator c1
-/runbook | Waiting is always safe
+/runbook | Waiting is safer than a manual decision
 /codes?code=OTHER_LOG | Refusals | Codes of a cluster
 /states | UNKNOWN
 /participant?name=nobody | Not found";

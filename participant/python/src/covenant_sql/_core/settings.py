@@ -1,4 +1,4 @@
-"""Reads and writes the settings by which an application may choose its tenant. docs/reference/reach.md lists them.
+"""Reads and writes the settings by which an application may choose its tenant. docs/reference/frameworks.md lists them.
 
 Every value comes from the server. A statement's text tells only when to ask, how long a change lasts, and the names of
 variables, which PostgreSQL does not list.
