@@ -1,4 +1,4 @@
-//! Backs up and restores the ledgers in PostgreSQL and SQLite with the tools that docs/guides/participants.md names.
+//! Backs up and restores the ledgers in PostgreSQL and SQLite with the tools that the manual names.
 
 use covenant_tests::postgres::Postgres;
 use covenant_tests::prelude::*;

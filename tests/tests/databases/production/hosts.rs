@@ -3,7 +3,6 @@
 //! The script `ssh` stands for the real one. `systemctl` only notes its arguments, and the test then runs the unit's
 //! command as the unit's user.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use covenant_tests::chaos::private::ran_in_child;
