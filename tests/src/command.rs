@@ -55,6 +55,8 @@ pub(crate) fn forget_inherited(command: &mut Command) {
         "CARGO_MANIFEST_",
         "CARGO_BIN_",
         "RUSTC_BOOTSTRAP",
+        // The tests start hundreds of Pythons, and each would compile our package again.
+        "PYTHONDONTWRITEBYTECODE",
     ];
     for (name, _) in std::env::vars() {
         if prefixes.iter().any(|prefix| name.starts_with(prefix)) {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
+use tokio::sync::OnceCell;
 
 use crate::binary::repository;
 use crate::program;
@@ -17,6 +18,11 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(1200);
 
 /// The interpreter of the environment under `target/` that all tests share. The first call creates it.
 pub async fn python() -> Result<PathBuf> {
+    static PYTHON: OnceCell<PathBuf> = OnceCell::const_new();
+    PYTHON.get_or_try_init(make_environment).await.cloned()
+}
+
+async fn make_environment() -> Result<PathBuf> {
     let make = program("python3 participant/python/environment.py").dir(repository());
     let make = make.arg(repository().join("target/python"));
     let made = make.timeout(INSTALL_TIMEOUT).exits(0).await?;

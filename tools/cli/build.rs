@@ -1,4 +1,5 @@
-//! Sets `VERSION_LINE`, which `--version` prints: the version, and the commit if it is known.
+//! Sets `VERSION_LINE`, which `--version` prints: the version, and the commit if it is known. It also links a debug build
+//! so that it starts quickly.
 //!
 //! The commit is the variable `BUILD_COMMIT`, or else, except in a debug build, the checkout's HEAD. Cargo runs this again only
 //! when one of them may have changed, so changes that are not committed are not shown.
@@ -16,6 +17,12 @@ fn main() {
         "cargo::rustc-env=VERSION_LINE={version}{}",
         commit.unwrap_or_default()
     );
+    // The tests start the command thousands of times, and each start would relocate 360,000 addresses. A release build
+    // keeps its random address.
+    let is = |name, value| env::var(name).is_ok_and(|found| found == value);
+    if is("PROFILE", "debug") && is("CARGO_CFG_TARGET_OS", "linux") && is("CARGO_CFG_TARGET_ENV", "gnu") {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
 }
 
 fn head() -> Option<String> {

@@ -88,6 +88,8 @@ class Coordinator(participant_pb2_grpc.ParticipantServiceServicer):
             except grpc.RpcError:
                 pass
             session.frames.put(None)
+            # A real coordinator ends its side too. Otherwise every participant that stops would wait for that.
+            session.answers.put(None)
 
         self.pool.submit(read)
         while (answer := session.answers.get()) is not None:

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use covenant_client::v1::{Saga, SagaState};
 use covenant_tests::prelude::*;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
 
 use super::http_server::Listener;
@@ -91,6 +92,9 @@ const WAITS: &[(&str, &str, &str)] = &[
 
 const REQUESTS: [&str; 5] = ["authorise", "capture", "ship", "refund", "cancel"];
 
+/// Most of an order's time is spent in pauses and grace periods, so several are followed at once.
+const AT_A_TIME: usize = 4;
+
 struct Case {
     provider: &'static str,
     id: String,
@@ -116,6 +120,24 @@ impl Case {
             end,
         }
     }
+
+    fn check(&self, saga: &Saga, books: &Value) -> Result<()> {
+        let (order, events) = (&books["orders"][&self.id], books["books"][&self.id].to_string());
+        let found = (&order["held"], &order["paid"], events.matches("shipped").count());
+        let is_right = match saga.state() {
+            // Nothing can prevent that somebody refunds a payment while its goods leave.
+            SagaState::Completed if self.plan["before"]["ship"].to_string().contains("refund") => {
+                found.2 == 1
+            }
+            SagaState::Completed => found == (&json!(0), &json!(100), 1),
+            _ => found == (&json!(0), &json!(0), 0),
+        };
+        ensure!(
+            is_right && order["alerts"] == json!([]),
+            "the books have {order} and {events}: {saga:#?}"
+        );
+        Ok(())
+    }
 }
 
 struct Rig {
@@ -133,7 +155,6 @@ impl Rig {
     }
 
     async fn start(&self, case: &Case) -> Result<()> {
-        self.mock.plan(&json!({&case.id: case.plan}))?;
         let command = self.cluster.covenant(&start_line(case.provider, &case.id, "any"));
         let mut process = command.words("-o json").dir(self.cluster.directory()).spawn()?;
         let started = process.finished(WAIT_LIMIT).await?.json()?;
@@ -172,7 +193,8 @@ impl Rig {
         bail!("no command ends it: {:#?}", self.rested(id).await?)
     }
 
-    async fn check(&self, case: &Case) -> Result<()> {
+    /// Brings the order to its end, in the way that is expected.
+    async fn finish(&self, case: &Case) -> Result<Saga> {
         let first = self.rested(&case.id).await?;
         let (saga, way) = match first.state() {
             SagaState::Stuck => self
@@ -197,31 +219,24 @@ impl Rig {
             .iter()
             .any(|note| note.text.contains("lists no such value"));
         ensure!(!is_unlisted, "a status has no meaning: {saga:#?}");
-        let books = self.mock.books()?;
-        let (order, events) = (&books["orders"][&case.id], books["books"][&case.id].to_string());
-        let found = (&order["held"], &order["paid"], events.matches("shipped").count());
-        let is_right = match saga.state() {
-            // Nothing can prevent that somebody refunds a payment while its goods leave.
-            SagaState::Completed if case.plan["before"]["ship"].to_string().contains("refund") => {
-                found.2 == 1
-            }
-            SagaState::Completed => found == (&json!(0), &json!(100), 1),
-            _ => found == (&json!(0), &json!(0), 0),
-        };
-        ensure!(
-            is_right && order["alerts"] == json!([]),
-            "the books have {order} and {events}: {saga:#?}"
-        );
-        Ok(())
+        Ok(saga)
     }
 
     async fn run(&self, cases: &[Case]) -> Result<()> {
         ensure!(BTreeSet::from_iter(cases.iter().map(|case| &case.id)).len() == cases.len());
-        for case in cases {
-            self.start(case).await?;
-        }
-        for case in cases {
-            self.check(case).await.with_context(|| case.id.clone())?;
+        let plans = cases.iter().map(|case| (case.id.clone(), case.plan.clone()));
+        self.mock.plan(&Value::Object(plans.collect()))?;
+        let starts = stream::iter(cases).map(|case| self.start(case));
+        starts.buffered(AT_A_TIME).try_collect::<()>().await?;
+        let finish = async |case: &Case| self.finish(case).await.with_context(|| case.id.clone());
+        let sagas: Vec<_> = stream::iter(cases)
+            .map(finish)
+            .buffered(AT_A_TIME)
+            .try_collect()
+            .await?;
+        let books = self.mock.books()?;
+        for (case, saga) in cases.iter().zip(&sagas) {
+            case.check(saga, &books).with_context(|| case.id.clone())?;
         }
         Ok(())
     }
@@ -331,6 +346,7 @@ async fn a_late_failure_at_adyen_alerts_a_person_and_leaves_the_saga_as_it_ended
         ("cancel", "REFUND_FAILED", SagaState::Compensated),
     ] {
         let case = Case::new("adyen", request, "statuses", &["success", event], None);
+        rig.mock.plan(&json!({&case.id: case.plan}))?;
         rig.start(&case).await?;
         rig.rested(&case.id).await?;
         let alerted = async || {

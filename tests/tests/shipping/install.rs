@@ -9,8 +9,11 @@ use covenant_tests::prelude::*;
 #[tokio::test]
 async fn the_archive_and_the_debian_package_install_and_their_units_start() -> Result<()> {
     let built = scratch()?;
-    let package = Cmd::new(repository().join("deploy/package"));
-    package.arg(built.path()).arg(binary()?).exits(0).await?;
+    // A debug build is large, and most of this test's time would go into compressing it twice.
+    let command = built.path().join("covenant");
+    program("strip -o").arg(&command).arg(binary()?).exits(0).await?;
+    let package = Cmd::new(repository().join("deploy/package")).env("COMPRESSION", "1");
+    package.arg(built.path()).arg(command).exits(0).await?;
     tokio::try_join!(archive(built.path()), debian(built.path())).map(drop)
 }
 

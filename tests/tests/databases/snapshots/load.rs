@@ -25,7 +25,7 @@ async fn no_snapshot_has_a_wrong_sum_under_kills_and_takeovers_but_plain_queries
     let client = Client::new(&format!("{},{}", databases.coordinator.url(), second.url()))?;
     let both = [&databases.orders, &databases.stock];
     let load = Load::start(&library(&client, both)?).await?;
-    let (mut taken, mut refused, mut torn) = (0, 0, 0);
+    let (mut taken, mut refused, mut was_torn) = (0, 0, false);
     let kills = rounds("SNAPSHOTS", 3 * BETWEEN_KILLS)?.div_ceil(BETWEEN_KILLS);
     for kill in 0..kills as usize {
         let owner = complete(&[databases.coordinator.launch(), second.launch()]).await?;
@@ -54,7 +54,8 @@ async fn no_snapshot_has_a_wrong_sum_under_kills_and_takeovers_but_plain_queries
                     "{paid} and {got}, after {answered} commits"
                 );
                 taken += 1;
-                torn += u32::from(plain_sum(both).await.is_ok_and(|sum| sum != 0));
+                // One wrong sum shows that the load can tear a plain read.
+                was_torn = was_torn || plain_sum(both).await.is_ok_and(|sum| sum != 0);
             }
             Ok(())
         };
@@ -64,11 +65,9 @@ async fn no_snapshot_has_a_wrong_sum_under_kills_and_takeovers_but_plain_queries
         }
     }
     let committed = load.committed();
-    eprintln!(
-        "{taken} right snapshots, {refused} refusals, {torn} wrong plain sums, {kills} kills, {committed} transfers"
-    );
+    eprintln!("{taken} right snapshots, {refused} refusals, {kills} kills, {committed} transfers");
     eventually(async || {
-        (torn > 0 || plain_sum(both).await? != 0)
+        (was_torn || plain_sum(both).await? != 0)
             .then_some(())
             .context("no plain sum is wrong")
     })

@@ -2,6 +2,7 @@
 
 use fantoccini::actions::{InputSource, KeyAction, KeyActions};
 use serde_json::json;
+use tokio::sync::OnceCell;
 
 use super::*;
 use crate::page::troubles::{MARKUP, troubled};
@@ -38,8 +39,9 @@ const PAGES: &str = "\
 
 /// Checks the open page on each screen. With `SCREENSHOTS=DIR`, it also saves pictures of it there.
 pub(super) async fn inspect(browser: &Browser) -> Result<()> {
-    let axe = program("tests/install-packages axe").dir(repository()).output()?;
-    browser.eval(&axe.stdout).await?;
+    static AXE: OnceCell<Ran> = OnceCell::const_new();
+    let unpack = || program("tests/install-packages axe").dir(repository()).exits(0);
+    browser.eval(&AXE.get_or_try_init(unpack).await?.stdout).await?;
     let title = browser
         .eval("(document.title + document.body.innerText.length).replace(/\\W+/g, '-')")
         .await?;
