@@ -1,5 +1,6 @@
 //! Writes down what a library sends to PostgreSQL: the first word of each statement, and `|` between two round trips.
 //! It also counts the round trips that the library waits for in turn, over all its databases.
+//! Both leave out the checks of a pool.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -48,10 +49,12 @@ impl Wire {
                 if !chunk.is_up {
                     tokio::time::sleep(DELAY).await;
                 }
-                let mut heard = heard.lock().expect("no tap panics");
-                heard.count(&chunk);
-                if is_postgres {
-                    heard.add(&chunk);
+                if !is_of_pool(&chunk) {
+                    let mut heard = heard.lock().expect("no tap panics");
+                    heard.count(&chunk);
+                    if is_postgres {
+                        heard.add(&chunk);
+                    }
                 }
                 Some(chunk.bytes)
             })
@@ -73,14 +76,19 @@ impl Wire {
     }
 }
 
+/// A pool checks or resets a connection when it likes. HikariCP does so after half a second without use, which on a busy
+/// machine is before every transaction.
+fn is_of_pool(chunk: &Chunk) -> bool {
+    let is_of_pgx = chunk.bytes.ends_with(b"-- ping\0");
+    let is_of_pgjdbc = chunk.bytes == b"Q\0\0\0\x05\0";
+    let is_of_mysql = matches!(chunk.bytes[..], [1, 0, 0, 0, 0x0e | 0x1f]);
+    chunk.is_up && (is_of_pgx || is_of_pgjdbc || is_of_mysql)
+}
+
 impl Heard {
     fn count(&mut self, chunk: &Chunk) {
-        // A pool checks or resets a connection when it likes: pgx with this text, and MySQL's with one of these commands.
-        let is_of_pool =
-            chunk.bytes.ends_with(b"-- ping\0") || matches!(chunk.bytes[..], [1, 0, 0, 0, 0x0e | 0x1f]);
         let place = self.places.entry(chunk.connection).or_default();
         match chunk.is_up {
-            true if is_of_pool => {}
             true => *place = self.waits + 1,
             false => self.waits = self.waits.max(*place),
         }

@@ -48,7 +48,7 @@ pub(super) async fn a_branch_sends_exactly_these_statements(stage: &mut Stage) -
     let service = Service::start_with(stage.language, line, None, urls).await?;
     let mut keys = 0;
     for (case, expected) in expected(stage.language).into_iter().enumerate() {
-        // A new connection and a pool's check of an idle one send more.
+        // A new connection sends more.
         eventually(async || {
             for _ in 0..3 {
                 keys += 1;
