@@ -21,7 +21,7 @@
     <dependency>
       <groupId>covenant</groupId>
       <artifactId>covenant-spring-boot-starter</artifactId>
-      <version>0.1.5</version>
+      <version>0.1.6</version>
     </dependency>
     <dependency>
       <groupId>org.postgresql</groupId>

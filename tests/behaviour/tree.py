@@ -9,6 +9,7 @@ ROOT = Path(__file__).resolve().parents[2]
 RELEASES = {
     "0.1.3": "656b1a426a901071092d57833797ff8e79b46016",
     "0.1.4": "c4536543b04ff3680bc57f3508e0309d300620f5",
+    "0.1.5": "a3990fa29781c1d11d75110d60ff9b9e382c61fe",
 }
 _SETTINGS = {
     "0.1.3": {

@@ -8,7 +8,8 @@ const RELEASED: &str = concat!(
     include_str!("../../fixtures/75bbcde.columns"),
     include_str!("../../fixtures/966b1b95.columns"),
     include_str!("../../fixtures/656b1a42.columns"),
-    include_str!("../../fixtures/c4536543.columns")
+    include_str!("../../fixtures/c4536543.columns"),
+    include_str!("../../fixtures/a3990fa2.columns")
 );
 
 /// The items of the list whose opening bracket stands just before `text`.

@@ -8,6 +8,7 @@ mod formats_4_5;
 mod go_back;
 mod install;
 mod released;
+mod released_a3990fa2;
 mod released_losses;
 mod released_program;
 mod released_questions;

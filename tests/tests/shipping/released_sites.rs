@@ -11,12 +11,12 @@ use super::released_losses::{lists_the_same, load_into, order, start};
 
 pub(super) const FIXTURE: &str = "c4536543";
 
-async fn servers() -> Result<[Database; 2]> {
+pub(super) async fn servers() -> Result<[Database; 2]> {
     Ok(Setup::default().servers().await?.into())
 }
 
 /// Checks that a restored site has the order, the key and the event from before the backup, and takes the next order.
-async fn goes_on(fixture: &Path, name: &str, databases: &[Database; 2]) -> Result<()> {
+pub(super) async fn goes_on(fixture: &Path, name: &str, databases: &[Database; 2]) -> Result<()> {
     let (coordinator, _clock) = start(fixture, name, 1, databases).await?;
     coordinator.json(0, "status").await?.has("needs=[]")?;
     order(&coordinator, databases, "before", 1)
@@ -32,17 +32,22 @@ async fn goes_on(fixture: &Path, name: &str, databases: &[Database; 2]) -> Resul
     coordinator.exits(0, "audit verify").await.map(drop)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_site_backup_of_format_1_is_restored_whole() -> Result<()> {
-    let (fixture, databases) = (unpack(FIXTURE)?, servers().await?);
+/// Restores the fixture's backup "site" as "today", and returns the report.
+pub(super) async fn restore(fixture: &Path, databases: &[Database; 2]) -> Result<Value> {
     let restore = covenant("restore --from site --data-dir today --reason test")
         .env(
             "COVENANT_DATABASES",
             databases.each_ref().map(Database::named_url).join(" "),
         )
-        .dir(&fixture);
-    let (clock, _) = clock_after(fixture.path(), 0)?;
-    clock.governs_command(restore).exits(0).await?;
+        .dir(fixture);
+    let (clock, _) = clock_after(fixture, 0)?;
+    clock.governs_command(restore).json(0).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_site_backup_of_format_1_is_restored_whole() -> Result<()> {
+    let (fixture, databases) = (unpack(FIXTURE)?, servers().await?);
+    restore(fixture.path(), &databases).await?;
     goes_on(fixture.path(), "today", &databases).await
 }
 
