@@ -296,14 +296,21 @@ func TestAStatementInsideALoopOverRows(t *testing.T) {
 
 func TestADeadlineThatHasPassed(t *testing.T) {
 	eachDriver(t, func(t *testing.T, s *shop, database string) {
-		// A deadline that passes during the first call of the coordinator gives COORDINATOR_UNREACHABLE.
-		succeed(t, s.run("", s.inserting(2)))
-		err := s.run("", func(ctx context.Context) error {
-			if err := s.insert(ctx, 1, "orders"); err != nil {
-				return err
-			}
-			return s.exec(ctx, database, map[string]string{"orders": "SELECT pg_sleep(9)", "stock": "SELECT SLEEP(2)"}[database])
-		}, WithTimeout(150*time.Millisecond))
+		succeed(t, s.run("", s.inserting(3)))
+		// The deadline must pass in the last statement, and not while the coordinator is asked for the databases. So the
+		// timeout grows until this machine gets that far.
+		var err error
+		for timeout, isAsleep := 150*time.Millisecond, false; !isAsleep && timeout < testTimeout; timeout *= 2 {
+			err = s.run("", func(ctx context.Context) error {
+				if err := errors.Join(s.insert(ctx, 1, "orders"), s.insert(ctx, 2, database)); err != nil {
+					return err
+				}
+				isAsleep = true
+				sleep := map[string]string{"orders": "SELECT pg_sleep(%f + 9)", "stock": "SELECT SLEEP(%f + 2)"}[database]
+				return s.exec(ctx, database, fmt.Sprintf(sleep, timeout.Seconds()))
+			}, WithTimeout(timeout))
+			equal(t, err != nil, true)
+		}
 		isKind(t, err, ErrAborted, "DEADLINE_EXCEEDED")
 		equal(t, errors.Is(err, context.DeadlineExceeded), true)
 		succeed(t, s.run("", s.inserting(1)))

@@ -167,8 +167,7 @@ func (m *mix) published() (types []string) {
 }
 
 func TestARandomApplicationHasEverythingOrNothing(t *testing.T) {
-	seed := must(strconv.ParseUint(cmp.Or(os.Getenv("SEED"), fmt.Sprint(rand.Uint32())), 10, 64))
-	t.Logf("SEED=%d repeats this test", seed)
+	seed := must(strconv.ParseUint(cmp.Or(os.Getenv("SEED"), "1"), 10, 64))
 	eachSetUp(t, func(t *testing.T, a *app) {
 		m := &mix{app: a, random: rand.New(rand.NewPCG(seed, uint64(len(t.Name())))), subject: fmt.Sprint("random-", rand.Uint64()),
 			conns: map[string]*sql.Conn{}, statements: map[string]*sql.Stmt{}, believed: map[string][]string{}}

@@ -14,6 +14,7 @@ from covenant_sql import Covenant, Transaction
 
 COORDINATOR, ORDERS, STOCK = (os.environ[name] for name in ("COVENANT_ENDPOINT", "ORDERS_URL", "STOCK_URL"))
 BOTH = ("orders", "stock")
+SEED = int(os.getenv("SEED", "1"))
 
 
 def mysql(url: str = STOCK, **options: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Runs the same random program with and without Covenant. COVENANT_TEST_SEED repeats a run."""
+"""Runs the same random program with and without Covenant. The variable SEED chooses other programs."""
 
 from contextlib import ExitStack, nullcontext
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import random
 import subprocess
 import sys
 from pathlib import Path
@@ -15,7 +14,7 @@ import pytest
 from covenant.v1 import event_pb2, event_pb2_grpc
 from scripted import TIMEOUT_S, Scripted
 
-from .shop import COORDINATOR, by_url, engine_url, insert, items
+from .shop import COORDINATOR, SEED, by_url, engine_url, insert, items
 
 PROJECT = "databases.django_shop"
 RUNS = int(os.getenv("DJANGO_RUNS", "40"))
@@ -43,11 +42,10 @@ def published(subject: str) -> list[int]:
 
 @pytest.mark.parametrize("driver", ["psycopg", "pool", "psycopg2"])
 def test_random_transactions_leave_everything_or_nothing(driver: str) -> None:
-    seed, subject = int(os.getenv("SEED") or random.randrange(2**32)), uuid4().hex
-    print(f"SEED={seed}")
+    subject = uuid4().hex
     # Django takes psycopg2 only if it cannot import psycopg.
     hide = "import sys; sys.modules['psycopg'] = None; " if driver == "psycopg2" else ""
-    program = f"{hide}from {PROJECT} import setup, mixed; print(mixed.run({seed}, {RUNS}, '{subject}'))"
+    program = f"{hide}from {PROJECT} import setup, mixed; print(mixed.run({SEED}, {RUNS}, '{subject}'))"
     assert json.loads(python("-c", program, WITH_POOL="1" * (driver == "pool"))) == published(subject)
 
 

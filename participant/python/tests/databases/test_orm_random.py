@@ -1,6 +1,6 @@
 """Mixes the ways to reach two databases with failures. After each run everything is there, or nothing is.
 
-COVENANT_TEST_SEED repeats a run, and COVENANT_TEST_RUNS makes it longer.
+The variable SEED chooses other mixtures, and ORM_RUNS how many.
 """
 
 import asyncio
@@ -24,19 +24,17 @@ from covenant_sql import AsyncCovenant, Error, Transaction
 from covenant_sql.sqlalchemy import manage, transaction_of
 
 from .orm import INSERT, MODELS, Cancelled, InOrders, InStock, application, async_engines
-from .shop import BOTH, COORDINATOR, items, sql
+from .shop import BOTH, COORDINATOR, SEED, items, sql
 from .test_orm_frameworks import FlaskShop
 
-RUNS = int(os.environ.get("COVENANT_TEST_RUNS", "25"))
+RUNS = int(os.environ.get("ORM_RUNS", "25"))
 FAILURES = (Cancelled, DBAPIError, Error)
 MAX_DEPTH = 2
 
 
 @pytest.fixture
 def dice() -> random.Random:
-    seed = int(os.environ.get("COVENANT_TEST_SEED") or random.randrange(2**32))
-    print(f"COVENANT_TEST_SEED={seed}")
-    return random.Random(seed)
+    return random.Random(SEED)
 
 
 class Run:

@@ -15,15 +15,15 @@ from covenant_sql.sqlalchemy import manage
 from .orm import INSERT, url_for
 from .shop import COORDINATOR
 
-DELAY_S = 0.02
-"""A request that is sent while an answer is held back has not waited for it."""
+FIRST_DELAY_S, LONGEST_DELAY_S = 0.01, 0.64
+"""How long an answer is held back. A request that is sent meanwhile has not waited for it."""
 
 
 class Network:
     """Relays to several servers, and finds the longest chain of requests that each followed an answer."""
 
     def __init__(self):
-        self.waits, self._listeners = 0, []
+        self.waits, self._listeners, self._delay_s = 0, [], FIRST_DELAY_S
 
     def engine(self, driver):
         url = make_url(url_for(driver))
@@ -42,7 +42,7 @@ class Network:
         def answer():
             with suppress(OSError):
                 while chunk := server.recv(65536):
-                    time.sleep(DELAY_S)
+                    time.sleep(self._delay_s)
                     self.waits = max(self.waits, place)
                     client.sendall(chunk)
 
@@ -54,12 +54,17 @@ class Network:
             server.shutdown(socket.SHUT_RDWR)
 
     def expect(self, waits, work):
-        """New connections cost more, and so does a thread that starts late."""
-        found = []
+        """New connections cost more. So does a thread that starts after the delay, which therefore grows.
+
+        No delay hides a round trip, because a request that needs an answer comes only after it.
+        """
+        found, self._delay_s = [], FIRST_DELAY_S
         while found[-3:] != [waits] * 3 and len(found) < 20:
             before = self.waits
             work(len(found))
             found.append(self.waits - before)
+            if found[-1] > waits:
+                self._delay_s = min(2 * self._delay_s, LONGEST_DELAY_S)
         assert found[-3:] == [waits] * 3
 
     def close(self):

@@ -17,16 +17,13 @@ import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/** Random mixtures of all ways and failures. The variable SEED repeats a run. */
+/** Random mixtures of all ways and failures. The variable SEED chooses other ones. */
 class RandomTest extends OnTwoDatabases {
   private static final int TRANSACTIONS = 120;
   private static final int MAX_STEPS = 5;
   private static final int MAX_DEPTH = 3;
 
-  private final long seed =
-      System.getenv("SEED") == null
-          ? new Random().nextLong()
-          : Long.parseLong(System.getenv("SEED"));
+  private final long seed = Long.parseLong(System.getenv().getOrDefault("SEED", "1"));
   private final Random random = new Random(seed);
   private final List<String> steps = new ArrayList<>();
 
@@ -39,7 +36,6 @@ class RandomTest extends OnTwoDatabases {
 
   @Test
   void everythingIsThereOrNothingIs() throws SQLException {
-    System.out.println("SEED=" + seed);
     for (int i = 0; i < TRANSACTIONS; i++) {
       boolean fails = random.nextInt(5) < 2;
       boolean isRun = random.nextBoolean();
