@@ -53,25 +53,3 @@ pub mod log {
         tonic::include_proto!("covenant.log.v1");
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use prost::Message;
-
-    #[test]
-    fn descriptor_set_holds_every_package_with_its_imports() {
-        let set = prost_types::FileDescriptorSet::decode(super::FILE_DESCRIPTOR_SET).unwrap();
-        let packages: std::collections::BTreeSet<_> = set.file.iter().map(|file| file.package()).collect();
-        for package in [
-            "covenant.v1",
-            "covenant.ledger.v1",
-            "covenant.log.v1",
-            "google.protobuf",
-        ] {
-            assert!(
-                packages.contains(package),
-                "{package} is missing among {packages:?}"
-            );
-        }
-    }
-}

@@ -43,7 +43,7 @@ pub fn example(name: &str) -> Result<PathBuf> {
 const SCRATCH: &str = "covenant-";
 
 /// How old a scratch directory is before it can be one that was left behind: a day leaves time to look at it.
-const LEFT_AFTER: Duration = Duration::from_secs(24 * 3_600);
+pub const LEFT_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
 /// A new directory on the disk of the target directory: logs refuse a tmpfs, which `/tmp` may be.
 pub fn scratch() -> Result<TempDir> {
@@ -87,7 +87,7 @@ pub(crate) fn copy_template(
 }
 
 /// What a process that was killed left behind is removed: directories that are this old and that nobody holds.
-fn sweep(scratch: &Path, old: Duration) {
+pub fn sweep(scratch: &Path, old: Duration) {
     let left = |entry: &DirEntry| {
         let age = entry.metadata().ok()?.modified().ok()?.elapsed().ok()?;
         let ours = entry.file_name().to_string_lossy().starts_with(SCRATCH);
@@ -147,29 +147,4 @@ fn build(kind: &str, name: &str) -> Result<PathBuf> {
     ensure!(output.status.success(), "cargo failed: {said}");
     let below = if kind == "--example" { "examples" } else { "" };
     Ok(profile.join(below).join(name))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_a_killed_run_left_behind_goes_and_what_is_held_stays() {
-        let place = scratch().unwrap();
-        let [left, held, other] =
-            ["covenant-left", "covenant-held", "other"].map(|name| place.path().join(name));
-        for directory in [&left, &held, &other] {
-            std::fs::create_dir(directory).unwrap();
-        }
-        std::fs::write(left.join("log"), "x").unwrap();
-        let holder = File::open(&held).unwrap();
-        holder.lock().unwrap();
-        sweep(place.path(), LEFT_AFTER);
-        assert!(left.exists(), "it is not old");
-        sweep(place.path(), Duration::ZERO);
-        assert_eq!(
-            [left, held, other].map(|directory| directory.exists()),
-            [false, true, true]
-        );
-    }
 }

@@ -3,11 +3,11 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use crate::chaos::hosts::Hosts;
-use crate::chaos::plan::Who;
+use crate::faults::Who;
+use crate::faults::hosts::Hosts;
 use crate::prelude::*;
 
-/// Three network namespaces on a bridge. Make it only after [`crate::chaos::private::ran_in_child`].
+/// Three network namespaces on a bridge. Make it only after [`crate::faults::private::ran_in_child`].
 pub struct Network {
     hosts: Hosts,
     names: [&'static str; 3],

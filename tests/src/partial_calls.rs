@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use futures_util::FutureExt;
-use h2::SendStream;
 use h2::client::ResponseFuture;
+use h2::{Reason, SendStream};
 
 /// How long to wait for the server to open its window again.
 const WINDOW_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,11 +46,22 @@ impl PartialCalls {
 
     /// The bytes of the calls that the server has not ended.
     pub fn held(&mut self) -> usize {
-        self.0.retain_mut(|(_, stream, _)| {
-            poll_fn(|context| stream.poll_reset(context))
-                .now_or_never()
-                .is_none()
-        });
-        self.0.iter().map(|(_, _, sent)| sent).sum()
+        self.ends()
+            .filter(|(end, _)| end.is_none())
+            .map(|(_, sent)| sent)
+            .sum()
+    }
+
+    /// How many calls the server has ended one by one, and not by closing the connection.
+    pub fn refused(&mut self) -> usize {
+        self.ends().filter(|(end, _)| matches!(end, Some(Ok(_)))).count()
+    }
+
+    fn ends(&mut self) -> impl Iterator<Item = (Option<Result<Reason, h2::Error>>, usize)> {
+        let end =
+            |stream: &mut SendStream<Bytes>| poll_fn(|context| stream.poll_reset(context)).now_or_never();
+        self.0
+            .iter_mut()
+            .map(move |(_, stream, sent)| (end(stream), *sent))
     }
 }

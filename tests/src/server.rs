@@ -155,7 +155,8 @@ impl Launch {
         self.link_at(&self.url())
     }
 
-    pub(crate) fn link_at(&self, urls: &str) -> Result<Link> {
+    /// A link to these addresses, with the credentials for this server.
+    pub fn link_at(&self, urls: &str) -> Result<Link> {
         match &self.called_with {
             Some(directory) => crate::tls::link(urls, directory),
             None => Ok(Link::new(urls)?),

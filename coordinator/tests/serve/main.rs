@@ -12,6 +12,7 @@ mod corruption;
 mod databases;
 mod findings;
 mod keeping;
+mod local_agents;
 mod operators;
 mod played;
 mod reflection;

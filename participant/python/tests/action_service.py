@@ -1,4 +1,4 @@
-"""The Python twin of the service in tests/tests/sagas/actions.rs. Arguments: COORDINATOR DATABASE."""
+"""The Python twin of the service in tests/suites/sagas/actions.rs. Arguments: COORDINATOR DATABASE."""
 
 import sqlite3
 import sys

@@ -1,4 +1,4 @@
-//! Tests the rules and limits that `tests/agent-sim` does not reach.
+//! Tests the rules and limits that `tests/simulations/agents` does not reach.
 
 use alloc::vec;
 use alloc::vec::Vec;

@@ -2,7 +2,7 @@
 //!
 //! A database that lacks a retained commit is admitted only after the loss is listed, and the commit's key is refused
 //! until an operator has settled the loss. [`LossMachine`] makes every such decision. It reads no clock and does no I/O, so
-//! the coordinator and `tests/agent-sim` run the same code. The agent's side begins at `covenant_agent::joining`.
+//! the coordinator and `tests/simulations/agents` run the same code. The agent's side begins at `covenant_agent::joining`.
 
 mod claims;
 mod commits;

@@ -1,4 +1,4 @@
-//! Tests how inventories change the list, including the limits and settlements that `tests/agent-sim` does not reach.
+//! Tests how inventories change the list, including the limits and settlements that `tests/simulations/agents` does not reach.
 
 use std::ops::{Bound, Range};
 

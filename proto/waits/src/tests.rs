@@ -1,4 +1,4 @@
-//! Tests each rule on a small graph. tests/waits-sim compares the graph with the true waits of a simulated world.
+//! Tests each rule on a small graph. tests/simulations/deadlocks compares the graph with the true waits of a simulated world.
 
 use covenant_proto::v1::{LockOwner, LockWait, ReportWaitsRequest};
 

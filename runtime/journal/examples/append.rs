@@ -1,4 +1,4 @@
-//! Runs a journal on commands from stdin, for the power cuts in tests/src/power.
+//! Runs a journal on commands from stdin, for the power cuts in tests/soak/src/power.
 //!
 //! `append DIRECTORY` prints `LSN BYTES` for each recovered record, then its last LSN. A number appends a record of that size and
 //! `checkpoint` begins one; both print an LSN. Record N and archive item N are filled with the byte N.

@@ -9,6 +9,7 @@ mod imports;
 mod links;
 mod manual;
 mod modules;
+mod tiers;
 mod versions;
 mod wrapping;
 
@@ -32,7 +33,9 @@ struct Source {
 
 impl Source {
     fn is_test(&self) -> bool {
-        self.name.contains("/tests/") || self.name.ends_with("/tests.rs")
+        self.name.starts_with("tests/suites/")
+            || self.name.contains("/tests/")
+            || self.name.ends_with("/tests.rs")
     }
 
     /// The text without comments and without what is compiled for tests only.
@@ -149,23 +152,6 @@ fn nothing_is_left_for_later_and_no_test_is_switched_off() -> Result<()> {
             let note = words.find(|word| notes.iter().any(|note| note == word));
             let is_clean = note.is_none() && !line.contains(&ignored);
             assert!(is_clean, "{}:{}: {line}", source.name, number + 1);
-        }
-    }
-    Ok(())
-}
-
-#[test]
-fn no_test_lies_in_a_library_whose_tests_are_not_built() -> Result<()> {
-    let code = sources(&[".rs"])?;
-    for manifest in sources(&["/Cargo.toml"])? {
-        let table: toml::Table = manifest.text.parse()?;
-        if table.get("lib").and_then(|lib| lib.get("test")?.as_bool()) == Some(false) {
-            let directory = manifest.name.replace("Cargo.toml", "src/");
-            let is_library = |name: &str| name.starts_with(&directory) && !name.ends_with("/main.rs");
-            for source in code.iter().filter(|source| is_library(&source.name)) {
-                let has_test = source.text.contains("#[test]") || source.text.contains("#[tokio::test");
-                ensure!(!has_test, "{} has a test that never runs", source.name);
-            }
         }
     }
     Ok(())

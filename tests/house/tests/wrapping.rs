@@ -39,7 +39,8 @@ fn long_lines(page: &str) -> BTreeSet<usize> {
 fn prose_is_wrapped() -> Result<()> {
     let mut long = Vec::new();
     for page in sources(&[".md"])? {
-        let is_transcript = page.name.starts_with("tests/sim/golden/") && !page.name.ends_with("README.md");
+        let is_transcript =
+            page.name.starts_with("tests/simulations/cluster/golden/") && !page.name.ends_with("README.md");
         if !is_transcript && !page.text.contains("\n<!-- Generated from ") {
             long.extend(
                 long_lines(&page.text)

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::EXPIRY;
 use super::Fault::{self, *};
-use crate::power::events::now_ns;
+use crate::faults::clock::now_ns;
 
 /// The file with an operator's order; it is removed when that is carried out.
 pub(super) const BY_HAND: &str = "by-hand";

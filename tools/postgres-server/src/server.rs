@@ -206,20 +206,27 @@ impl Server {
         Ok((first.as_raw_nonzero().get().unsigned_abs(), sockets))
     }
 
+    /// Reads the status as pg_ctl does, which costs no process. The file of a killed server says "ready" too.
+    fn says_ready(&self) -> bool {
+        let file = std::fs::read_to_string(self.data.join("postmaster.pid"));
+        file.is_ok_and(|text| text.lines().nth(7).is_some_and(|status| status.trim() == "ready"))
+    }
+
+    fn answers(&self) -> Result<bool, Error> {
+        let asked = (self.installed.command(self.installed.program("pg_isready")))
+            .arg("--host")
+            .arg(self.sockets.path())
+            .args(["--port", self.port()])
+            .args(["--quiet", "--dbname=postgres", "--username=postgres"])
+            .current_dir(self.sockets.path())
+            .status()?;
+        Ok(asked.success())
+    }
+
     fn ready(&mut self) -> Result<(), Error> {
         let until = Instant::now() + START_TIMEOUT;
         loop {
-            let program = self.installed.program("pg_isready");
-            let asked = self
-                .installed
-                .command(program)
-                .arg("--host")
-                .arg(self.sockets.path())
-                .args(["--port", self.port()])
-                .args(["--quiet", "--dbname=postgres", "--username=postgres"])
-                .current_dir(self.sockets.path())
-                .status()?;
-            if asked.success() {
+            if self.says_ready() && self.answers()? {
                 return Ok(());
             }
             if Instant::now() >= until {

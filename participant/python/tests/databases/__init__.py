@@ -1,1 +1,1 @@
-"""Tests against real servers, whose addresses are in the environment. tests/tests/databases/python.rs starts them."""
+"""Tests against real servers, whose addresses are in the environment. tests/suites/libraries/own_tests.rs starts them."""

@@ -1,4 +1,4 @@
-"""The test service of this library, which tests/tests/libraries drives. `script.rs` there describes its requests."""
+"""The test service of this library, which tests/suites/libraries drives. `script.rs` there describes its requests."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 //! Tests the journal's contract on disk and in memory: order, durability, checkpoints, archive.
 //!
-//! Crashes between batches are tested in `crash.rs`, and power cuts by replaying recorded writes (tests/src/power).
+//! Crashes between batches are tested in `crash.rs`, and power cuts by replaying recorded writes (tests/soak/src/power).
 
 use crate::common::*;
 use covenant_journal::{ArchiveReader, Checkpoint, Force, Records, Space, limits};

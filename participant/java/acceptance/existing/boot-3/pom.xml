@@ -29,19 +29,4 @@
       <scope>test</scope>
     </dependency>
   </dependencies>
-
-  <profiles>
-    <!-- The three longest tests, which also run on Spring Boot 4, do not fit into the time of CI twice. -->
-    <profile>
-      <id>brief</id>
-      <activation>
-        <property>
-          <name>env.BRIEF_BOOT_3</name>
-        </property>
-      </activation>
-      <properties>
-        <surefire.excludes>**/*$*,**/SameResultsTest*,**/SameAsNarayanaTest*,**/XaTest*</surefire.excludes>
-      </properties>
-    </profile>
-  </profiles>
 </project>

@@ -1,0 +1,75 @@
+//! Runs the own tests of the Go, Java and Python libraries against real servers.
+
+use covenant_tests::databases::with_library_servers;
+use covenant_tests::prelude::*;
+use covenant_tests::python::python;
+use tempfile::TempDir;
+
+use crate::service::{BRIEF_JVM, BUILD_TIMEOUT};
+
+#[tokio::test]
+async fn go() -> Result<()> {
+    passes(go_test(), "participant/go").await
+}
+
+#[tokio::test]
+async fn go_frameworks() -> Result<()> {
+    passes(go_test(), "participant/go/frameworks").await
+}
+
+/// Leaves out the benchmark, and the repeats on Narayana and on Spring Boot 3. The long tier tests all modules.
+const JAVA_GATE: &str = "--projects !bench,!acceptance/on-narayana,!acceptance/existing/boot-3";
+
+/// This also builds the test service, which the other tests of Java need.
+#[tokio::test]
+async fn java() -> Result<()> {
+    let options = format!("{BRIEF_JVM} {}", std::env::var("MAVEN_OPTS").unwrap_or_default());
+    let tests = program("mvn --batch-mode --no-transfer-progress package").words(JAVA_GATE);
+    passes(tests.env("MAVEN_OPTS", options), "participant/java").await
+}
+
+#[tokio::test]
+async fn python_without_servers() -> Result<()> {
+    let directory = scratch()?;
+    let tests = pytest("participant/python/tests", &directory)
+        .await?
+        .dir(repository());
+    tests.timeout(BUILD_TIMEOUT).exits(0).await.map(drop)
+}
+
+/// One pytest would outlast the other tests by minutes, on one core. So two share the tests, each with its own servers.
+const HALF: &str = "django or differential or guests or fastapi";
+
+#[tokio::test]
+async fn python_first_half() -> Result<()> {
+    python_passes(HALF).await
+}
+
+#[tokio::test]
+async fn python_second_half() -> Result<()> {
+    python_passes(&format!("not ({HALF})")).await
+}
+
+async fn python_passes(keywords: &str) -> Result<()> {
+    let directory = scratch()?;
+    let tests = pytest("participant/python/tests/databases", &directory).await?;
+    passes(tests.arg("-k").arg(keywords), "").await
+}
+
+async fn pytest(tests: &str, directory: &TempDir) -> Result<Cmd> {
+    let pytest = Cmd::new(python().await?).words("-m pytest --quiet --tb=short -p no:cacheprovider");
+    Ok(pytest
+        .arg(tests)
+        .arg("--basetemp")
+        .arg(directory.path().join("pytest")))
+}
+
+/// Go's cache of results does not know that the command under test may have changed. `participant/go/check` runs the analysers.
+fn go_test() -> Cmd {
+    program("go test -race -vet=off -count=1 ./...").env("CGO_ENABLED", "1")
+}
+
+async fn passes(tests: Cmd, directory: &str) -> Result<()> {
+    let tests = tests.dir(repository().join(directory)).timeout(BUILD_TIMEOUT);
+    with_library_servers(tests, async |tests| tests.exits(0).await).await
+}

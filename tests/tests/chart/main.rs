@@ -1,6 +1,0 @@
-//! The Helm chart, on a real API server. `tests/check-chart` installs the programs and runs this.
-
-mod api;
-mod lives;
-mod pods;
-mod variants;
