@@ -13,7 +13,6 @@ mod databases;
 mod findings;
 mod keeping;
 mod local_agents;
-mod operators;
 mod played;
 mod reflection;
 mod resources;

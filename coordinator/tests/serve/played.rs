@@ -1,8 +1,8 @@
 //! Test helpers: an in-process coordinator, and participants whose messages the test sends itself.
 
 use std::collections::VecDeque;
+pub(crate) use std::time::Duration;
 use std::time::SystemTime;
-pub(crate) use std::time::{Duration, Instant};
 
 use covenant_codec::{frame, ids};
 pub(crate) use covenant_coordinator::Config;

@@ -2,7 +2,6 @@
 
 use covenant_proto::events::*;
 use covenant_proto::v1::Event;
-use prost::Message;
 
 #[test]
 fn each_bound_is_named_with_the_value_that_broke_it() {

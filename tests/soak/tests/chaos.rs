@@ -16,7 +16,7 @@ fn chaos(arguments: &str) -> Cmd {
 
 /// A run in which every claim was tested and holds, and each of these kinds of fault hit something.
 pub(crate) async fn holds(seed: u64, arguments: &str, kinds: &[&str]) -> Result<Value> {
-    let seeded = chaos(arguments).words(format!("--seed {}", tier::seed(seed)?));
+    let seeded = chaos(arguments).words(format!("--seed {seed}"));
     let report = seeded.arg("--covenant").arg(binary()?).json(0).await?;
     report.has("holds=true not_met=[]")?;
     for kind in kinds {
@@ -35,7 +35,12 @@ async fn transfers_survive_kills_pauses_cuts_and_clock_steps() -> Result<()> {
         "cut",
         "clock",
     ];
-    let report = holds(7, "--duration 12s --kill --pause --cut --clock", &kinds).await?;
+    let report = holds(
+        tier::seed(7)?,
+        "--duration 12s --kill --pause --cut --clock",
+        &kinds,
+    )
+    .await?;
     for count in [
         "left_open_once",
         "events_read",
@@ -51,7 +56,7 @@ async fn transfers_survive_kills_pauses_cuts_and_clock_steps() -> Result<()> {
 async fn a_bank_in_two_services_stays_whole_under_faults() -> Result<()> {
     // Other tests share the processors, so the sweep gets more time than in the long run.
     let arguments = "--databases --duration 16s --rate 20 --prepared-margin-ms 20000";
-    holds(7, arguments, &[]).await.map(drop)
+    holds(tier::seed(7)?, arguments, &[]).await.map(drop)
 }
 
 /// One id at the beginning, and a pause long after it: nobody waits for a process that is stopped.

@@ -1,4 +1,6 @@
 //! The runs of `chaos` that repeat the short ones with other faults, or that bound a time.
+//!
+//! A run keeps its seed if it must meet faults that few plans of its length have.
 
 use covenant_tests::prelude::*;
 use covenant_tests::python;
@@ -9,7 +11,7 @@ use crate::chaos::holds;
 async fn transfers_survive_kills_with_a_ledger_of_each_kind() -> Result<()> {
     python::python().await?;
     let arguments = "--duration 12s --ledgers sled,postgres,python --kill --cut";
-    holds(9, arguments, &["kill_database", "kill_participant"]).await?;
+    holds(tier::seed(9)?, arguments, &["kill_database", "kill_participant"]).await?;
     Ok(())
 }
 
@@ -57,7 +59,7 @@ async fn a_restored_ledger_is_corrected_by_what_reconcile_proposes_and_nobody_pa
 #[tokio::test]
 async fn transfers_survive_every_kind_of_take_over() -> Result<()> {
     let arguments = "--etcd --duration 1s --rate 40 --participants 2 --lease-ms 3000 --margin-ms 2000";
-    let report = holds(7, arguments, &[]).await?;
+    let report = holds(tier::seed(7)?, arguments, &[]).await?;
     ensure!(report.number("injected.kinds.pause_owner.longest_held_ms")? > 1_500.0);
     Ok(())
 }
@@ -65,7 +67,7 @@ async fn transfers_survive_every_kind_of_take_over() -> Result<()> {
 #[tokio::test]
 async fn owners_and_agents_are_replaced_without_a_command() -> Result<()> {
     let arguments = "--databases --etcd --takeovers 1 --lease-ms 3000 --rate 3 --prepared-margin-ms 20000";
-    let report = holds(7, arguments, &[]).await?;
+    let report = holds(tier::seed(7)?, arguments, &[]).await?;
     // A stall that the measurement misses would be shorter than half the lease.
     ensure!(report.number("injected.stalls.freeze_owner.longest_ms")? > 1_500.0);
     Ok(())
@@ -74,5 +76,5 @@ async fn owners_and_agents_are_replaced_without_a_command() -> Result<()> {
 #[tokio::test]
 async fn every_accident_is_explained_exactly_and_the_runbook_repairs_it() -> Result<()> {
     let arguments = "--databases --accidents --duration 10s --rate 40";
-    holds(7, arguments, &[]).await.map(drop)
+    holds(tier::seed(7)?, arguments, &[]).await.map(drop)
 }

@@ -20,6 +20,8 @@ from typing import Any
 
 from aiosmtpd.smtp import SMTP, AuthResult
 
+DICE = random.Random(1)
+
 KIND, PORT, FILE = sys.argv[1:]
 seen: set[str] = set()
 
@@ -39,7 +41,7 @@ async def take(to: str, key: str, **message: object) -> str:
     if trouble not in ("gone", "busy"):
         with open(FILE, "a") as file:  # It blocks, because the line must be whole before the answer.
             file.write(json.dumps({"to": to, "key": key, **message}) + "\n")
-    if random.random() < 0.01:
+    if DICE.random() < 0.01:
         await asyncio.sleep(0.02)
     return trouble
 

@@ -1,6 +1,6 @@
 //! Draws lock waits and trees of shapes and sizes that real servers rarely have, from a coordinator with fixed answers.
 //!
-//! `--test databases operators::waits` has the real servers.
+//! `databases::operators::waits` has the real servers.
 
 use std::sync::Arc;
 

@@ -40,8 +40,9 @@ class KillsTest {
           "c.commit.forced",
           "c.acks.all");
   private static final int MESSAGES_PER_KILL = 100;
+  private static final boolean IS_ALL = "all".equals(System.getenv("KILLS"));
 
-  /** The pause between two scans, and time for a busy machine. */
+  /** The pause between two scans, and a margin. Only the long tier bounds a time. */
   private static final long MAX_OVERDUE_MS = 2_000 + 5_000;
 
   private final int coordinatorPort = Servers.freePort();
@@ -71,15 +72,14 @@ class KillsTest {
     startReplica(0);
     startReplica(1);
     awaitOutput(1, "the desk is open");
-    boolean isAll = "all".equals(System.getenv("KILLS"));
     for (int victim = 0; victim < VICTIMS.size(); victim++) {
-      for (String step : isAll ? STEPS : List.of(STEPS.get(2 + victim / 2))) {
+      for (String step : IS_ALL ? STEPS : List.of(STEPS.get(2 + victim / 2))) {
         stopAt(step, MESSAGES_PER_KILL);
         killAndRestart(VICTIMS.get(victim));
         System.out.printf("killed the %s %s%n", VICTIMS.get(victim), step);
       }
     }
-    for (String point : isAll ? CRASH_POINTS : List.of("c.commit.forced")) {
+    for (String point : IS_ALL ? CRASH_POINTS : List.of("c.commit.forced")) {
       crashCoordinatorAt(point);
     }
     aReplicaNeverComesBack();
@@ -130,7 +130,9 @@ class KillsTest {
         });
     long overdueMs = overdue.getMax();
     System.out.printf("its last branch ended %d ms after the deadline%n", overdueMs);
-    assertTrue(overdueMs < MAX_OVERDUE_MS, overdueMs + " ms after the deadline");
+    if (IS_ALL) {
+      assertTrue(overdueMs < MAX_OVERDUE_MS, overdueMs + " ms after the deadline");
+    }
   }
 
   private static long deadlineOf(Xid xid) {

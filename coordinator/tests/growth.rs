@@ -1,5 +1,13 @@
 //! Tests operators' views and their cost while 10,000 transactions are in doubt.
 
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+#[allow(dead_code, unused_imports, reason = "the program `serve` uses the rest")]
+#[path = "serve/played.rs"]
+mod played;
+
+use std::time::Instant;
+
 use covenant_proto::v1::operator_service_client::OperatorServiceClient;
 
 use crate::played::*;
