@@ -67,7 +67,8 @@ fn every_script_is_run() -> Result<()> {
 
 #[test]
 fn every_test_that_a_manifest_switches_off_is_run_by_a_script() -> Result<()> {
-    let ((reached, _), code) = (reach()?, sources(&[".rs"])?);
+    let ((reached, _), mut code) = (reach()?, sources(&[".rs"])?);
+    code.retain(has_test);
     let manifests = sources(&["/Cargo.toml"])?;
     let is_off = |target: &&toml::Value| target.get("test").and_then(toml::Value::as_bool) == Some(false);
     let mut never = Vec::new();
@@ -88,7 +89,7 @@ fn every_test_that_a_manifest_switches_off_is_run_by_a_script() -> Result<()> {
         let package = table["package"]["name"].as_str().unwrap_or_default();
         let is_run = names(&reached, &format!("--package {package}"))
             || (manifests.iter()).any(|other| other.text.contains(&format!("/{directory}lib.rs")));
-        for source in code.iter().filter(|source| has_test(source) && !is_run) {
+        for source in code.iter().filter(|_| !is_run) {
             let is_skipped = match source.name.strip_prefix(&directory) {
                 Some(file) if file == "main.rs" || file.starts_with("bin/") => {
                     targets("bin").any(|bin| is_off(&bin))

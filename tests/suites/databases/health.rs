@@ -178,7 +178,7 @@ async fn a20_a_client_with_an_old_password_or_a_read_only_transaction_is_named_a
         let need = status.row("needs", &format!("code=CLIENT_FAILING participant={database}"))?;
         contains(
             need.text("detail")?,
-            &["the client databases-", " at 127.0.0.1", cause],
+            &["the client end_to_end-", " at 127.0.0.1", cause],
         )?;
     }
     databases.json(0, "reconcile").await?.has("differences=[]")?;

@@ -146,7 +146,7 @@ async fn a_crowd_of_unknown_peers_displaces_only_its_own_oldest() -> Result<()> 
     let credentials = Credentials::load(&Files::in_dir(authority.issue("coordinator/c1")?))?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let (address, began) = (listener.local_addr()?, tokio::time::Instant::now());
-    let _incoming = Gate::new(credentials, false)?.incoming(listener);
+    tokio::spawn(Gate::new(credentials, false)?.incoming(listener).count());
     let (oldest, mut crowd) = (send(address, b"").await?, crowd(address).await?);
     for displaced in crowd.drain(..DISPLACED) {
         closed(displaced).await?;
