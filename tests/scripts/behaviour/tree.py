@@ -19,8 +19,8 @@ _SETTINGS = {
 }
 """The settings of docs/operating/upgrade.md that a release's test applications need."""
 _RELEASED = re.compile(
-    r"""README\.md | docs/ | examples/(?!shop/) | tests/(Cargo\.toml|src/|tests/|kafka/|power/|suites/) | participant/(python/)?tests/
-    | participant/go/(.*_test\.go|frameworks/|internal/testservice/)
+    r"""README\.md | docs/ | examples/(?!shop/) | tests/(Cargo\.toml|src/|tests/|kafka/|power/|suites/)
+    | participant/(python/)?tests/ | participant/go/(.*_test\.go|frameworks/|internal/testservice/)
     | participant/java/(acceptance/|test-service/|.*/src/test/)""",
     re.VERBOSE,
 )

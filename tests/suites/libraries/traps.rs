@@ -15,7 +15,6 @@ const MAX_HEAD_BYTES: usize = 16 * 1_024;
 /// A server for one request. It refuses further connections.
 pub(crate) struct Trap {
     pub(crate) url: String,
-    address: SocketAddr,
     listener: Option<TcpListener>,
     _port: Arc<TcpSocket>,
 }
@@ -39,7 +38,6 @@ impl Trap {
         let (address, port) = free_port()?;
         Ok(Self {
             url: format!("http://{address}/join"),
-            address,
             listener: Some(TcpListener::bind(address).await?),
             _port: port,
         })
@@ -47,16 +45,14 @@ impl Trap {
 
     /// Waits for the request of a `wait` step.
     pub(crate) async fn hold(&mut self) -> Result<Held> {
-        let mut stream = self.accept().await?;
-        let head = read_head(&mut stream).await?;
-        Ok(Held { stream, head })
+        Held::read(self.accept().await?).await
     }
 
-    /// As [`Trap::hold`], and then serves one more request.
-    pub(crate) async fn hold_and_reopen(&mut self) -> Result<Held> {
-        let held = self.hold().await?;
-        self.listener = Some(TcpListener::bind(self.address).await?);
-        Ok(held)
+    /// As [`Trap::hold`], and then serves one more request. It keeps listening, because a child that another test is
+    /// starting may hold a closed listener for a moment, and its port could not be bound again.
+    pub(crate) async fn hold_and_stay(&mut self) -> Result<Held> {
+        let listener = self.listener.as_ref().context("a trap serves one request")?;
+        Held::read(listener.accept().await?.0).await
     }
 
     /// Passes a call on to a service, waits for its receipt, and then loses a part of the response.
@@ -88,6 +84,11 @@ impl Trap {
 }
 
 impl Held {
+    async fn read(mut stream: TcpStream) -> Result<Self> {
+        let head = read_head(&mut stream).await?;
+        Ok(Self { stream, head })
+    }
+
     /// Closes the connection of a call, and returns the time from its transaction's begin to the deadline.
     pub(crate) fn duration_ms(self) -> Result<u64> {
         let head = self.head.to_lowercase();

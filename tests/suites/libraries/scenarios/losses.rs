@@ -107,7 +107,7 @@ impl Twice {
         let script = Script::default().key(label).wait(&trap.url);
         let script = more(script.insert(ORDERS, label).insert(STOCK, label));
         let mut running = service.run_within(&script.wait(&end.url), 2 * LONG);
-        running.reaches(trap.hold_and_reopen()).await?.release().await?;
+        running.reaches(trap.hold_and_stay()).await?.release().await?;
         let held = running.reaches(end.hold()).await?;
         Ok((Self { running, trap }, held))
     }
