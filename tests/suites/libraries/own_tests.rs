@@ -65,8 +65,9 @@ async fn pytest(tests: &str, directory: &TempDir) -> Result<Cmd> {
 }
 
 /// Go's cache of results does not know that the command under test may have changed. `participant/go/check` runs the analysers.
+/// What the race detector finds depends on luck, so it is in the long tier.
 fn go_test() -> Cmd {
-    program("go test -race -vet=off -count=1 ./...").env("CGO_ENABLED", "1")
+    program("go test -vet=off -count=1 ./...")
 }
 
 async fn passes(tests: Cmd, directory: &str) -> Result<()> {

@@ -21,7 +21,7 @@ use crate::script::Script;
 use crate::{contract, http, rust_service};
 
 /// The timeout of a build, and of a library's own tests. It includes the downloads of a first run.
-pub(crate) const BUILD_TIMEOUT: Duration = Duration::from_secs(1_200);
+pub(crate) const BUILD_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// The longest wait for the answer to a script.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(45);
