@@ -10,6 +10,7 @@ use covenant_cluster::{About, Databases, Member, Replica};
 use covenant_fault::CrashPlan;
 use covenant_net::Gate;
 use covenant_trace::Exporter;
+use futures_util::future::BoxFuture;
 use tokio::io::DuplexStream;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -65,9 +66,37 @@ pub async fn serve_with(
     ready: impl FnOnce(Ready) + Send,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<Vec<Unfinished>, Error> {
+    serve_boxed(
+        config,
+        listeners.into(),
+        setup,
+        Box::new(ready),
+        Box::pin(shutdown),
+    )
+    .await
+}
+
+/// A generic or async function is compiled in each program that calls it. This one has the server compiled once, here.
+fn serve_boxed<'a>(
+    config: Config,
+    listeners: Listeners,
+    setup: Setup,
+    ready: Box<dyn FnOnce(Ready) + Send + 'a>,
+    shutdown: BoxFuture<'a, ()>,
+) -> BoxFuture<'a, Result<Vec<Unfinished>, Error>> {
+    Box::pin(run(config, listeners, setup, ready, shutdown))
+}
+
+async fn run(
+    config: Config,
+    listeners: Listeners,
+    setup: Setup,
+    ready: impl FnOnce(Ready) + Send,
+    shutdown: BoxFuture<'_, ()>,
+) -> Result<Vec<Unfinished>, Error> {
     config.validate()?;
     let gate = setup.gate.map_or_else(|| config.gate(), Ok)?;
-    let (listeners, crash) = (listeners.into(), Crash::new(setup.crash)?);
+    let crash = Crash::new(setup.crash)?;
     let export = |endpoint| Exporter::start(endpoint, "covenant", &config.name);
     let exporter = config.collector()?.map(export).transpose()?;
     let (stop, is_stopping) = watch::channel(false);
