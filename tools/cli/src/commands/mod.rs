@@ -42,6 +42,8 @@ pub(crate) mod transfer;
 pub(crate) mod tx;
 pub(crate) mod waits;
 
+use std::pin::Pin;
+
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use covenant_kit::secrets;
 
@@ -194,53 +196,59 @@ fn exit_masked(error: &clap::Error) -> ! {
 /// Runs a command and reports its failure, if any.
 pub(crate) async fn run(command: Command, output: Output) -> Exit {
     let result = match command {
-        Command::Serve(args) => serve::run(args).await,
-        Command::Database(verb) => database::run(verb).await,
-        Command::Ledger(args) => ledger::run(args).await,
-        Command::Relay(args) => relay::run(args).await,
-        Command::Transfer(args) => transfer::run(args).await,
-        Command::Tx(verb) => tx::run(verb).await,
-        Command::Saga(verb) => saga::run(verb).await,
-        Command::Status(args) => status::run(args).await,
-        Command::Page(args) => page::run(args).await,
+        Command::Serve(args) => boxed(|| serve::run(args)).await,
+        Command::Database(verb) => boxed(|| database::run(verb)).await,
+        Command::Ledger(args) => boxed(|| ledger::run(args)).await,
+        Command::Relay(args) => boxed(|| relay::run(args)).await,
+        Command::Transfer(args) => boxed(|| transfer::run(args)).await,
+        Command::Tx(verb) => boxed(|| tx::run(verb)).await,
+        Command::Saga(verb) => boxed(|| saga::run(verb)).await,
+        Command::Status(args) => boxed(|| status::run(args)).await,
+        Command::Page(args) => boxed(|| page::run(args)).await,
         Command::Explain(args) => explain::run(&args),
-        Command::Event(verb) => event::run(verb).await,
-        Command::InDoubt(args) => in_doubt::run(args).await,
-        Command::Waits(args) => waits::run(args).await,
-        Command::Participant(verb) => participant::run(verb).await,
-        Command::Branch(verb) => branch::run(verb).await,
-        Command::Heuristic(verb) => heuristic::run(verb).await,
-        Command::Quarantine(verb) => quarantine::run(verb).await,
-        Command::Notify(args) => notify::run(*args).await,
-        Command::Notification(verb) => notification::run(verb).await,
-        Command::Reconcile(args) => reconcile::run(args).await,
-        Command::Correct(args) => correct::run(args).await,
-        Command::Log(verb) => log::run(verb).await,
-        Command::Backup(args) => backup::run(args).await,
-        Command::Restore(args) => restore::restore(args).await,
-        Command::Move(args) => restore::relocate(args).await,
-        Command::Retire(args) => restore::retire(args).await,
-        Command::Audit(verb) => audit::run(verb).await,
-        Command::Coordinator(verb) => coordinator::run(verb).await,
-        Command::Cluster(verb) => cluster::run(verb).await,
-        Command::Accounts(args) => accounts::run(args).await,
-        Command::Entries(args) => entries::run(args).await,
-        Command::Effects(args) => effects::run(args).await,
-        Command::Reservations(args) => reservations::run(args).await,
-        Command::Config(verb) => config::run(verb).await,
+        Command::Event(verb) => boxed(|| event::run(verb)).await,
+        Command::InDoubt(args) => boxed(|| in_doubt::run(args)).await,
+        Command::Waits(args) => boxed(|| waits::run(args)).await,
+        Command::Participant(verb) => boxed(|| participant::run(verb)).await,
+        Command::Branch(verb) => boxed(|| branch::run(verb)).await,
+        Command::Heuristic(verb) => boxed(|| heuristic::run(verb)).await,
+        Command::Quarantine(verb) => boxed(|| quarantine::run(verb)).await,
+        Command::Notify(args) => boxed(|| notify::run(*args)).await,
+        Command::Notification(verb) => boxed(|| notification::run(verb)).await,
+        Command::Reconcile(args) => boxed(|| reconcile::run(args)).await,
+        Command::Correct(args) => boxed(|| correct::run(args)).await,
+        Command::Log(verb) => boxed(|| log::run(verb)).await,
+        Command::Backup(args) => boxed(|| backup::run(args)).await,
+        Command::Restore(args) => boxed(|| restore::restore(args)).await,
+        Command::Move(args) => boxed(|| restore::relocate(args)).await,
+        Command::Retire(args) => boxed(|| restore::retire(args)).await,
+        Command::Audit(verb) => boxed(|| audit::run(verb)).await,
+        Command::Coordinator(verb) => boxed(|| coordinator::run(verb)).await,
+        Command::Cluster(verb) => boxed(|| cluster::run(verb)).await,
+        Command::Accounts(args) => boxed(|| accounts::run(args)).await,
+        Command::Entries(args) => boxed(|| entries::run(args)).await,
+        Command::Effects(args) => boxed(|| effects::run(args)).await,
+        Command::Reservations(args) => boxed(|| reservations::run(args)).await,
+        Command::Config(verb) => boxed(|| config::run(verb)).await,
         Command::Pki(args) => pki::run(&args),
         Command::Completion(args) => completion::run(args, Cli::command()),
-        Command::Demo(args) => demo::run(args).await,
-        Command::DemoShop(args) => demo::orders::run_shop(args).await,
-        Command::DemoApplication(args) => demo::databases::run_application(args).await,
-        Command::Bench(args) => bench::run(*args).await,
-        Command::Conformance(args) => conformance::run(*args).await,
-        Command::BenchChild(args) => bench::run_child(args).await,
+        Command::Demo(args) => boxed(|| demo::run(args)).await,
+        Command::DemoShop(args) => boxed(|| demo::orders::run_shop(args)).await,
+        Command::DemoApplication(args) => boxed(|| demo::databases::run_application(args)).await,
+        Command::Bench(args) => boxed(|| bench::run(*args)).await,
+        Command::Conformance(args) => boxed(|| conformance::run(*args)).await,
+        Command::BenchChild(args) => boxed(|| bench::run_child(args)).await,
     };
     match result {
         Ok(exit) => exit,
-        Err(failure) => output.fail(&server_kind::named(failure).await),
+        Err(failure) => output.fail(&boxed(|| server_kind::named(failure)).await),
     }
+}
+
+/// Makes a future in a stack frame of its own. Otherwise a debug build gives [`run`] room for the futures of all
+/// commands, and each start touches two megabytes of stack.
+fn boxed<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::pin(make())
 }
 
 #[cfg(test)]
