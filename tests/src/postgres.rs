@@ -84,6 +84,12 @@ impl Postgres {
     }
 }
 
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        self.server.stop_without_checkpoint();
+    }
+}
+
 /// Opens a plain connection, for a test's own queries.
 ///
 /// # Errors

@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use futures_util::future::LocalBoxFuture;
 use tokio::time::Instant;
 
 /// The bounds of the pause between two looks at a condition.
 const MIN_PAUSE: Duration = Duration::from_millis(5);
-const MAX_PAUSE: Duration = Duration::from_millis(100);
-
-/// After this time, a look such as a command is repeated less often.
-const LONG_WAIT: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_millis(300);
 
 /// Looks at a condition until it holds; its error says why it does not hold yet.
 pub async fn wait_until<T>(
@@ -18,23 +16,36 @@ pub async fn wait_until<T>(
     deadline: Duration,
     mut condition: impl AsyncFnMut() -> Result<T>,
 ) -> Result<T> {
-    let (until, long_from) = (Instant::now() + deadline, Instant::now() + LONG_WAIT);
+    let since = Instant::now();
     loop {
-        // The last look begins after the deadline, so a slow look on a busy machine does not fail a condition that holds.
-        let began = Instant::now();
-        let why = match tokio::time::timeout(deadline * 4, condition()).await {
-            Ok(Ok(value)) => return Ok(value),
-            Ok(Err(why)) if began >= until => why,
-            Ok(Err(_)) => {
-                // Looking takes half of the time at most, and leaves the processors to what is awaited.
-                let pause = began.elapsed().clamp(MIN_PAUSE, MAX_PAUSE);
-                tokio::time::sleep(if began < long_from { pause } else { 3 * pause }).await;
-                continue;
-            }
-            Err(_) => anyhow!("the check itself hangs"),
-        };
-        return Err(why.context(format!("waited {deadline:?} for {what}")));
+        if let Some(result) = look(what, since, deadline, Box::pin(condition())).await {
+            return result;
+        }
     }
+}
+
+/// Ends the wait, or pauses before the next look. The box keeps this from being compiled for each of hundreds of conditions.
+async fn look<T>(
+    what: &str,
+    since: Instant,
+    deadline: Duration,
+    condition: LocalBoxFuture<'_, Result<T>>,
+) -> Option<Result<T>> {
+    // The last look begins after the deadline, so a slow look on a busy machine does not fail a condition that holds.
+    let began = Instant::now();
+    let why = match tokio::time::timeout(deadline * 4, condition).await {
+        Ok(Ok(value)) => return Some(Ok(value)),
+        Ok(Err(why)) if began >= since + deadline => why,
+        Ok(Err(_)) => {
+            // Looking takes half of the time at first, and ever less later. That leaves the processors to what is awaited.
+            let cost = began.elapsed().max(MIN_PAUSE);
+            let pause = (since.elapsed() / 3).clamp(cost, 12 * cost);
+            tokio::time::sleep(pause.min(MAX_PAUSE)).await;
+            return None;
+        }
+        Err(_) => anyhow!("the check itself hangs"),
+    };
+    Some(Err(why.context(format!("waited {deadline:?} for {what}"))))
 }
 
 /// [`wait_until`] with the usual deadline; the error names the line that waited.

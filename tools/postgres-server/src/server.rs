@@ -1,5 +1,6 @@
 //! Creates, starts, stops and kills the server. Every call blocks until it is done.
 
+use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
@@ -26,9 +27,9 @@ const TICK: Duration = Duration::from_millis(10);
 /// The server's log, beside its socket.
 const LOG: &str = "postgres.log";
 
-/// Runs the server until stdin ends, then stops it at once. A paused server must be continued for that, and the kernel
-/// sends SIGHUP to its process group when the caller dies.
-const SCRIPT: &str = r#"trap : HUP; "$@" & server=$!; cat >/dev/null; kill -INT "$server"
+/// Runs the server until stdin ends, then stops it with the signal that stdin named, or else with SIGINT. A paused server
+/// must be continued for that, and the kernel sends SIGHUP to its process group when the caller dies.
+const SCRIPT: &str = r#"trap : HUP; "$@" & server=$!; signal=$(cat); kill -"${signal:-INT}" "$server"
 kill -CONT "$server" $(cat "/proc/$server/task/$server/children"); wait "$server""#;
 
 /// A server that runs for as long as this value and this process live.
@@ -170,6 +171,15 @@ impl Server {
         while Instant::now() < until && matches!(self.child.try_wait(), Ok(None)) {
             sleep(STOP_PAUSE);
         }
+    }
+
+    /// Stops the server without the checkpoint that syncs each of its files. That suits data that is deleted next.
+    pub fn stop_without_checkpoint(&mut self) {
+        if let Some(stdin) = &mut self.child.stdin {
+            // This fails only if the shell has ended.
+            let _ = stdin.write_all(b"QUIT");
+        }
+        self.stop();
     }
 
     /// Starts it again on its data.

@@ -32,6 +32,10 @@ use clap::{Parser, ValueEnum};
 
 use world::{Budget, Checked, Plant, Setup};
 
+/// The search mostly copies and drops states.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// From so many seeds on, each of the situations must have happened: otherwise the checks prove little.
 const ENOUGH_SEEDS: u64 = 5_000;
 const SITUATIONS: [&str; 33] = [

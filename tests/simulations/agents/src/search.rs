@@ -1,7 +1,7 @@
 //! Chooses the moves: at random from a seed, or all of them in every order.
 
 use std::collections::{BTreeSet, HashSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::BuildHasher;
 
 use crate::broker::Step;
 use crate::moves::{Fault, Move};
@@ -112,9 +112,7 @@ pub(crate) fn explore(setup: Setup, budget: Budget, path: &mut Vec<Move>) -> Che
 }
 
 fn visit(world: &World, visited: &mut HashSet<u64>, path: &mut Vec<Move>) -> Checked {
-    let mut hasher = DefaultHasher::new();
-    world.hash(&mut hasher);
-    if !visited.insert(hasher.finish()) {
+    if !visited.insert(foldhash::quality::FixedState::default().hash_one(world)) {
         return Ok(());
     }
     if visited.len().is_multiple_of(200_000) {

@@ -48,6 +48,8 @@ fn every_planted_bug_is_found() {
         let name = plant.to_possible_value().unwrap();
         // Beginning near a seed that finds a rare bug only saves time.
         let from = match plant {
+            Plant::KeepSecondClaim | Plant::HoldIgnoresLosses => 2_400,
+            Plant::ProofFirst => 3_400,
             Plant::SettleAfterHello | Plant::SettleAfterTakeover => 5_600,
             Plant::TrustAbandon | Plant::NoFence => 6_300,
             Plant::PassLosses | Plant::ScanGuesses => 10_600,

@@ -39,8 +39,7 @@ impl Shim {
     pub fn compile() -> Result<Self> {
         let directory = scratch()?;
         let library = directory.path().join("shim.so");
-        let gcc =
-            program("gcc -O2 -Wall -Wextra -Werror -fPIC -shared -pthread tests/soak/src/power/shim.c -o");
+        let gcc = program("gcc -Wall -Wextra -Werror -fPIC -shared -pthread tests/soak/src/power/shim.c -o");
         gcc.arg(&library).dir(repository()).output()?;
         fs::create_dir(directory.path().join("traces"))?;
         Ok(Self { library, directory })
