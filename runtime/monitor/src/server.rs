@@ -276,8 +276,11 @@ mod tests {
         answer
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn connections_that_stay_silent_keep_nobody_out() {
+        // The clock stands still while this blocks, so no connection times out, however slow the machine is.
+        let (_running, ended) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || ended.recv_timeout(Duration::from_secs(60)));
         let address = started(false).await;
         let mut silent = Vec::new();
         for _ in 0..2 * MAX_CONNECTIONS {
@@ -285,11 +288,7 @@ mod tests {
         }
         let began = tokio::time::Instant::now();
         assert!(get(address, "/livez").await.contains(" 200 OK"));
-        assert!(
-            began.elapsed() < covenant_net::limits::STRANGER_TIMEOUT,
-            "{:?}",
-            began.elapsed()
-        );
+        assert_eq!(began.elapsed(), Duration::ZERO);
     }
 
     #[tokio::test]

@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use covenant_tests::binary::scratch;
+use covenant_tests::cluster::WAIT_LIMIT;
 use covenant_tests::faults::hosts::*;
 use covenant_tests::faults::private;
 use covenant_tests::faults::{Cut, Line, Who};
@@ -10,10 +11,13 @@ use std::io::ErrorKind;
 use std::net::UdpSocket;
 use std::time::Duration;
 
-/// Whether a packet from the callers to a closed port on the coordinator's host gets its refusal back.
-fn is_answered(hosts: &Hosts) -> bool {
+/// How long to listen for an answer that need not come.
+const SILENCE: Duration = Duration::from_millis(300);
+
+/// Whether a packet from the callers to a closed port on the coordinator's host gets its refusal back in this time.
+fn is_answered(hosts: &Hosts, within: Duration) -> bool {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
-    socket.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
+    socket.set_read_timeout(Some(within)).unwrap();
     socket.connect((hosts.address(Who::Coordinator).ip(), 9)).unwrap();
     socket.send(b"a word").unwrap();
     match socket.recv(&mut [0; 8]).unwrap_err().kind() {
@@ -32,26 +36,26 @@ async fn a_cut_loses_what_goes_its_way_and_counts_it_and_nothing_else_as_root() 
     let directory = scratch().unwrap();
     let hosts = Hosts::join(directory.path(), 12).unwrap();
     let line = Line::Callers(0);
-    assert!(is_answered(&hosts));
+    assert!(is_answered(&hosts, WAIT_LIMIT));
     assert_eq!(hosts.lost().unwrap(), 0);
     // The answer is lost only if the packet arrived.
     for cut in [Cut::LoseUp, Cut::LoseDown] {
         let before = hosts.met(line, cut).unwrap();
         hosts.cut(line, cut).unwrap();
-        assert!(!is_answered(&hosts), "{cut:?}");
+        assert!(!is_answered(&hosts, SILENCE), "{cut:?}");
         assert_eq!(hosts.met(line, cut).unwrap(), before + 1, "{cut:?}");
         hosts.heal(line, cut).unwrap();
-        assert!(is_answered(&hosts), "{cut:?}");
+        assert!(is_answered(&hosts, WAIT_LIMIT), "{cut:?}");
         assert_eq!(hosts.met(line, cut).unwrap(), before + 1, "{cut:?}");
     }
     assert_eq!(hosts.lost().unwrap(), 2);
     for line in [line, Line::Coordinator] {
         hosts.cut(line, Cut::Unplug).unwrap();
-        assert!(!is_answered(&hosts), "{line:?}");
+        assert!(!is_answered(&hosts, SILENCE), "{line:?}");
         hosts.heal(line, Cut::Unplug).unwrap();
         // A host retries a failed ARP request only after a while.
         wait_until("an answer", Duration::from_secs(10), async || {
-            ensure!(is_answered(&hosts), "there is none");
+            ensure!(is_answered(&hosts, SILENCE), "there is none");
             Ok(())
         })
         .await
