@@ -1,5 +1,5 @@
 //! Tests the checkers by mutation: plants each fault of `teeth/*.toml` in a copy of the sources, and expects the
-//! unchanged simulation, or the named test, to find it.
+//! gate to find it: by one of its seeds in the unchanged simulation, or by the named test.
 //!
 //! All faults go into one copy, each behind its own switch, so that one build serves them all. That takes minutes:
 //! `cargo run -p covenant-sim --example teeth`. An argument selects the faults whose names contain it.
@@ -10,7 +10,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use covenant_sim::MIXED_SEEDS;
+use covenant_sim::batch::{TESTED_MIXED_SEEDS, TESTED_SEEDS, kept_seeds};
 use serde::Deserialize;
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
@@ -107,22 +109,25 @@ fn copy(directory: &str, to: &Path, planted: &BTreeMap<String, String>) -> Resul
     Ok(())
 }
 
-/// Runs in the copy: plays seeds until one breaks an invariant in `expected`. If that is empty, none may break.
+/// Runs in the copy: one of the gate's seeds must break an invariant in `expected`. If that is empty, none may break.
 fn search(expected: &[String]) -> Result<()> {
     std::panic::set_hook(Box::new(|_| {}));
-    let violations = |seeds| {
-        let seeds = (0..seeds).flat_map(|seed| [seed, covenant_sim::MIXED_SEEDS + seed]);
-        seeds.filter_map(|seed| covenant_sim::run(seed).violation)
-    };
+    let mixed = MIXED_SEEDS..MIXED_SEEDS + TESTED_MIXED_SEEDS;
+    let mut in_gate = kept_seeds().chain(mixed).chain(0..TESTED_SEEDS);
+    let violation = |seed| covenant_sim::run(seed).violation;
     if expected.is_empty() {
-        let first = violations(2_000).next();
+        let first = in_gate.find_map(violation);
         ensure!(first.is_none(), "without a fault: {first:?}");
         return Ok(());
     }
     let is_expected = |name: &&str| expected.iter().any(|one| one == name);
-    let found =
-        violations(20_000).find(|one| is_expected(&one.invariant) || one.also.iter().any(is_expected));
-    let found = found.context("no seed finds it")?;
+    let finds =
+        |seed| violation(seed).filter(|one| is_expected(&one.invariant) || one.also.iter().any(is_expected));
+    let Some(found) = in_gate.find_map(finds) else {
+        let mut others = (0..20_000).flat_map(|seed| [seed, MIXED_SEEDS + seed]);
+        let seed = others.find_map(finds).context("no seed finds it")?.seed;
+        bail!("the gate does not find it; add {seed} to seeds.txt");
+    };
     eprintln!("  seed {}: {}", found.seed, found.detail);
     Ok(())
 }

@@ -16,6 +16,17 @@ const STRIDE: u64 = 64;
 /// The maximum number of violations that a batch keeps. More would only repeat the same few kinds.
 const MAX_VIOLATIONS: usize = 32;
 
+/// How many seeds the tests play from 0 on.
+pub const TESTED_SEEDS: u64 = 3_000;
+/// How many they play from [`crate::MIXED_SEEDS`] on.
+pub const TESTED_MIXED_SEEDS: u64 = 500;
+
+/// The seeds in `seeds.txt`, which the tests play too.
+pub fn kept_seeds() -> impl Iterator<Item = u64> {
+    let lines = include_str!("../seeds.txt").lines();
+    lines.filter_map(|line| line.split('#').next()?.trim().parse().ok())
+}
+
 /// The results of a batch of seeds.
 #[derive(Default)]
 pub struct Batch {

@@ -3,11 +3,9 @@
 //! The crate's documentation says what seeds cannot cover. A failing seed is printed with the command that replays it;
 //! add its number to `seeds.txt` with a note on what it found.
 
-use covenant_sim::batch::{Batch, replay, sentence};
+use covenant_sim::batch::{Batch, TESTED_MIXED_SEEDS, TESTED_SEEDS, kept_seeds, replay, sentence};
 use covenant_sim::{MIXED_SEEDS, Planted, TAKE_OVER_SEEDS, Violation, run, run_planted, run_traced};
 
-/// The first seed of the fresh batch, and the number of seeds.
-const FRESH: (u64, u64) = (0, 3_000);
 /// Threads of a batch.
 const JOBS: u64 = 2;
 /// The minimum number of transactions and of faults per seed.
@@ -19,15 +17,13 @@ fn all(violations: &[Violation]) -> String {
 
 #[test]
 fn seeds_that_found_something_stay_clean() {
-    let kept = include_str!("../../seeds.txt").lines();
-    let numbers = kept.filter_map(|line| line.split('#').next()?.trim().parse::<u64>().ok());
-    let violations: Vec<Violation> = numbers.filter_map(|seed| run(seed).violation).collect();
+    let violations: Vec<Violation> = kept_seeds().filter_map(|seed| run(seed).violation).collect();
     assert!(violations.is_empty(), "{}", all(&violations));
 }
 
 #[test]
 fn a_fresh_batch_breaks_no_invariant_and_sees_everything_that_must_happen_sometimes() {
-    let batch = Batch::run(FRESH.0, FRESH.1, JOBS, &|_| ());
+    let batch = Batch::run(0, TESTED_SEEDS, JOBS, &|_| ());
     assert!(batch.violations.is_empty(), "{}", all(&batch.violations));
     assert_eq!(
         batch.never(),
@@ -48,7 +44,10 @@ fn take_overs_break_no_invariant() {
 
 #[test]
 fn both_presumptions_in_one_log_break_no_invariant_with_or_without_take_overs() {
-    for (from, seeds) in [(MIXED_SEEDS, 500), (TAKE_OVER_SEEDS + MIXED_SEEDS, 300)] {
+    for (from, seeds) in [
+        (MIXED_SEEDS, TESTED_MIXED_SEEDS),
+        (TAKE_OVER_SEEDS + MIXED_SEEDS, 300),
+    ] {
         let batch = Batch::run(from, seeds, JOBS, &|_| ());
         assert!(batch.violations.is_empty(), "{}", all(&batch.violations));
         assert_eq!(batch.never(), Vec::<&str>::new());
