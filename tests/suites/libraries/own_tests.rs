@@ -20,7 +20,6 @@ async fn go_frameworks() -> Result<()> {
 /// Leaves out the benchmark, and the repeats on Narayana and on Spring Boot 3. The long tier tests all modules.
 const JAVA_GATE: &str = "--projects !bench,!acceptance/on-narayana,!acceptance/existing/boot-3";
 
-/// This also builds the test service, which the other tests of Java need.
 #[tokio::test]
 async fn java() -> Result<()> {
     let options = format!("{BRIEF_JVM} {}", std::env::var("MAVEN_OPTS").unwrap_or_default());

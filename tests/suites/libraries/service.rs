@@ -43,6 +43,7 @@ impl Language {
             Self::Go => Cmd::new(go_service().await?),
             Self::Java => {
                 let jar = repository().join("participant/java/test-service/target/test-service.jar");
+                let jar = std::env::var_os("JAVA_TEST_SERVICE").map_or(jar, Into::into);
                 ensure!(
                     jar.exists(),
                     "{} is missing; run tests/scripts/languages",
