@@ -11,14 +11,32 @@ const MIN_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(300);
 
 /// Looks at a condition until it holds; its error says why it does not hold yet.
-pub async fn wait_until<T>(
+pub fn wait_until<T>(
     what: &str,
     deadline: Duration,
+    condition: impl AsyncFnMut() -> Result<T>,
+) -> impl Future<Output = Result<T>> {
+    wait(what, deadline, MAX_PAUSE, condition)
+}
+
+/// [`wait_until`] with the shortest pauses, for a caller that measures the wait or must act at its end.
+pub fn wait_closely<T>(
+    what: &str,
+    deadline: Duration,
+    condition: impl AsyncFnMut() -> Result<T>,
+) -> impl Future<Output = Result<T>> {
+    wait(what, deadline, MIN_PAUSE, condition)
+}
+
+async fn wait<T>(
+    what: &str,
+    deadline: Duration,
+    max_pause: Duration,
     mut condition: impl AsyncFnMut() -> Result<T>,
 ) -> Result<T> {
     let since = Instant::now();
     loop {
-        if let Some(result) = look(what, since, deadline, Box::pin(condition())).await {
+        if let Some(result) = look(what, since, deadline, max_pause, Box::pin(condition())).await {
             return result;
         }
     }
@@ -29,6 +47,7 @@ async fn look<T>(
     what: &str,
     since: Instant,
     deadline: Duration,
+    max_pause: Duration,
     condition: LocalBoxFuture<'_, Result<T>>,
 ) -> Option<Result<T>> {
     // The last look begins after the deadline, so a slow look on a busy machine does not fail a condition that holds.
@@ -40,7 +59,7 @@ async fn look<T>(
             // Looking takes half of the time at first, and ever less later. That leaves the processors to what is awaited.
             let cost = began.elapsed().max(MIN_PAUSE);
             let pause = (since.elapsed() / 3).clamp(cost, 12 * cost);
-            tokio::time::sleep(pause.min(MAX_PAUSE)).await;
+            tokio::time::sleep(pause.min(max_pause)).await;
             return None;
         }
         Err(_) => anyhow!("the check itself hangs"),

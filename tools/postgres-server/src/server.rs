@@ -177,7 +177,7 @@ impl Server {
     pub fn stop_without_checkpoint(&mut self) {
         if let Some(stdin) = &mut self.child.stdin {
             // This fails only if the shell has ended.
-            let _ = stdin.write_all(b"QUIT");
+            let _ = stdin.write_all(b"QUIT\n");
         }
         self.stop();
     }

@@ -11,6 +11,7 @@ use covenant_sql::{Covenant, Error, Transaction};
 use covenant_tests::databases::{Database, Kind, ORDERS, STOCK, Setup};
 use covenant_tests::prelude::*;
 use covenant_tests::server::free_port;
+use covenant_tests::wait::wait_closely;
 use serde_json::json;
 
 const ROUNDS: usize = 5;
@@ -212,5 +213,6 @@ async fn noticed(process: &Process, text: &str, change: impl Fn() -> Result<()>)
     let before = count();
     change()?;
     let began = Instant::now();
-    eventually(async || (count() > before).then_some(began).context("it was not noticed")).await
+    let is_logged = async || (count() > before).then_some(began).context("it was not noticed");
+    wait_closely(text, WAIT_LIMIT, is_logged).await
 }

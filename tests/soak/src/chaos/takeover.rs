@@ -27,6 +27,7 @@ use covenant_tests::faults::dice::Dice;
 use covenant_tests::prelude::*;
 use covenant_tests::server::READY_TIMEOUT;
 use covenant_tests::snapshot::LedgerReader;
+use covenant_tests::wait::wait_closely;
 
 /// How often the ledgers are asked what they hold. A measured time is too long by about this much, and never too short.
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
@@ -228,7 +229,7 @@ impl Injector<'_> {
             Kind::CutFromEtcd | Kind::CutFromAll => proxies.iter().for_each(|proxy| proxy.cut(cut)),
             Kind::KillEtcdLeader => etcd.kill(leader),
         }
-        let id = wait_until("a commit", READY_TIMEOUT, async || self.commit().await).await?;
+        let id = wait_closely("a commit", READY_TIMEOUT, async || self.commit().await).await?;
         let outage_ms = unix_now().saturating_sub(began);
         let was_held = self.holds.longest_ms.get() > outage_ms.min(self.options.lease_ms) / 2;
         let heal = async {

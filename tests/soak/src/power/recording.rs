@@ -239,7 +239,7 @@ async fn outages(cluster: &mut Cluster, shim: &Shim, load: &Options, next: &Atom
     let mut dice = Dice::seeded(load.seed ^ 0x0007_A6E5);
     for number in 1..=load.outages {
         let due = load.transfers * number / (load.outages + 1);
-        covenant_tests::wait_until("a share of the transfers", WAIT_LIMIT * 4, async || {
+        covenant_tests::wait::wait_closely("a share of the transfers", WAIT_LIMIT * 4, async || {
             ensure!(next.load(Ordering::Relaxed) >= due, "they are not there yet");
             Ok(())
         })
