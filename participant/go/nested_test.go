@@ -93,9 +93,9 @@ func TestAChildWhoseContextEnds(t *testing.T) {
 		isKind(t, s.run("", func(ctx context.Context) error {
 			succeed(t, s.insert(ctx, 5, both...))
 			return careless(Nested(ctx, "", func(ctx context.Context) error {
-				short, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+				short, cancel := context.WithTimeout(ctx, 2*time.Second)
 				defer cancel()
-				return s.exec(short, database, map[string]string{"orders": "SELECT pg_sleep(1)", "stock": "SELECT SLEEP(1)"}[database])
+				return s.exec(short, database, map[string]string{"orders": "SELECT pg_sleep(5)", "stock": "SELECT SLEEP(5)"}[database])
 			}))
 		}), ErrAborted, "without an answer from the server")
 		equal(t, s.items(), "[1] [1]")

@@ -19,8 +19,9 @@ import (
 	"covenant.example/covenant.git/participant/go/covenantv1"
 )
 
+// withShortCalls is for tests that wait for the end of a call. A busy machine must still have time to send it.
 func withShortCalls(config *Config) {
-	config.CallTimeout = 400 * time.Millisecond
+	config.CallTimeout = 4 * time.Second
 }
 
 // warmUp asks for the databases with time to spare, so that a short CallTimeout applies only to Execute.

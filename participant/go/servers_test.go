@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,10 +19,14 @@ import (
 	"covenant.example/covenant.git/participant/go/covenantv1"
 )
 
+// freeAddress refuses connections until the test listens there. It stays bound, so the kernel gives it to nobody else.
 func freeAddress(t *testing.T) string {
-	listener := listen(t)
-	succeed(t, listener.Close())
-	return listener.Addr().String()
+	socket := must(syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0))
+	syscall.CloseOnExec(socket)
+	t.Cleanup(func() { succeed(t, syscall.Close(socket)) })
+	succeed(t, syscall.SetsockoptInt(socket, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1))
+	succeed(t, syscall.Bind(socket, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}))
+	return fmt.Sprint("127.0.0.1:", must(syscall.Getsockname(socket)).(*syscall.SockaddrInet4).Port)
 }
 
 // command runs a program without the variables that point to the tests' own coordinator.

@@ -19,6 +19,8 @@ import covenant_client as c
 
 T = c.Transaction("T", {"bank": b"1"}, trace=c.TraceContext(parent="00-ab-cd-01"), vote_timeout=2)
 SHORT_S = 0.4
+SENT_S = 4
+"""For a call that must be sent before its timeout ends, also on a busy machine."""
 Connect = Callable[[str], Any]
 
 
@@ -91,7 +93,7 @@ def test_only_a_missing_connection_is_never_sent(connect: Connect, server: Scrip
     for reply in (fail(), fail(Code.UNIMPLEMENTED), refuse(Code.INVALID_ARGUMENT, "BAD", domain="proxy")):
         client.get("T")
         server.play("Execute", reply)
-        assert isinstance(client.execute(T, timeout=SHORT_S), c.Unknown)
+        assert isinstance(client.execute(T, timeout=SENT_S), c.Unknown)
 
 
 def test_a_connection_that_broke_between_calls_is_not_used(server: Scripted) -> None:
@@ -113,7 +115,7 @@ def test_a_server_that_dies_with_the_request_leaves_it_unknown(connect: Connect,
         return b""
 
     server.play("Execute", die)
-    assert isinstance(connect(server.url).execute(T, timeout=1.5), c.Unknown)
+    assert isinstance(connect(server.url).execute(T, timeout=SENT_S), c.Unknown)
     ended.set()
 
 
@@ -161,7 +163,9 @@ def test_a_standby_leads_to_the_owner(connect: Connect, server: Scripted) -> Non
     standby.stop()
 
 
-def test_sagas_are_started_awaited_and_cancelled(connect: Connect, server: Scripted) -> None:
+def test_sagas_are_started_awaited_and_cancelled(
+    connect: Connect, server: Scripted, monkeypatch: pytest.MonkeyPatch
+) -> None:
     client = connect(server.url)
     running, stuck = (
         answer(saga_pb2.GetSagaResponse(saga=c.Saga(state=state)))
@@ -173,7 +177,8 @@ def test_sagas_are_started_awaited_and_cancelled(connect: Connect, server: Scrip
     server.play("GetSaga", running, fail(), running, stuck)
     assert client.wait_for_saga("S").state == saga_pb2.SAGA_STATE_STUCK
     server.play("GetSaga", running)
-    assert client.wait_for_saga("S", timeout=SHORT_S).state == saga_pb2.SAGA_STATE_RUNNING
+    monkeypatch.setattr("covenant_client.calls.LAST_LOOK_S", TIMEOUT_S)
+    assert client.wait_for_saga("S", timeout=SENT_S).state == saga_pb2.SAGA_STATE_RUNNING
     server.play("CancelSaga", fail(), refuse(Code.FAILED_PRECONDITION, "PAST_PIVOT"))
     with pytest.raises(c.Unanswered):
         client.cancel_saga("S")

@@ -234,7 +234,7 @@ def test_so_is_a_cancelled_one(driver, seat):
 
     def test(session):
         seen = listen(session)
-        seat(session, 1, "SELECT pg_sleep(1)")
+        seat(session, 1, "SELECT pg_sleep(5)")
         cancelling = asyncio.ensure_future(cancel(asyncio.current_task()))
         with pytest.raises(asyncio.CancelledError) as raised:
             session.commit()

@@ -13,7 +13,8 @@ import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
 import java.io.IOException;
 import java.net.InetAddress;
-import java.net.ServerSocket;
+import java.net.InetSocketAddress;
+import java.net.Socket;
 import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -26,12 +27,16 @@ import java.util.List;
 import java.util.Map;
 import java.util.UUID;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
 
 /** Real servers on loopback, with their data in one temporary directory. */
 final class Servers implements AutoCloseable {
+  /** The free ports stay bound without listening, so the kernel gives them to nobody else. */
+  private static final List<Socket> RESERVED = new CopyOnWriteArrayList<>();
+
   /** Long enough for a busy machine. Only a failing test waits that long. */
   static final Duration TIMEOUT = Duration.ofSeconds(40);
 
@@ -94,9 +99,11 @@ final class Servers implements AutoCloseable {
   }
 
   static int freePort() throws IOException {
-    try (var socket = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
-      return socket.getLocalPort();
-    }
+    Socket socket = new Socket();
+    RESERVED.add(socket);
+    socket.setReuseAddress(true);
+    socket.bind(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0));
+    return socket.getLocalPort();
   }
 
   static void until(String what, Callable<Boolean> condition) throws Exception {

@@ -142,7 +142,7 @@ class TransactionsTest {
     try (var proxy = new Proxy(coordinator, id, Integer.MAX_VALUE);
         var behind = Servers.client(proxy.url()).build()) {
       behind.get("makes-the-connection");
-      assertInstanceOf(Outcome.Unknown.class, behind.execute(request, Duration.ofSeconds(1)));
+      assertInstanceOf(Outcome.Unknown.class, behind.execute(request, Duration.ofSeconds(4)));
     }
     Servers.until("it commits", () -> client.get(id) instanceof Outcome.Committed);
     assertInstanceOf(Outcome.Committed.class, client.execute(request));

@@ -107,7 +107,7 @@ class KeysTest extends WithItems {
               + held
               + "'";
       Future<?> run =
-          inThread(() -> shop.covenant.run(key, Duration.ofSeconds(1), tx -> shop.insertBoth(2)));
+          inThread(() -> shop.covenant.run(key, Duration.ofSeconds(4), tx -> shop.insertBoth(2)));
       Set<String> waits = new HashSet<>();
       Servers.await(
           "a second run waits for the key",

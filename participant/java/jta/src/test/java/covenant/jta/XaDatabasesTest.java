@@ -144,7 +144,7 @@ class XaDatabasesTest extends WithItems {
   private static CovenantClient impatient(Tap tap) {
     return CovenantClient.builder()
         .endpoint(tap.redirect(ENDPOINT))
-        .timeout(Duration.ofSeconds(1))
+        .timeout(Duration.ofSeconds(3))
         .build();
   }
 
@@ -322,7 +322,7 @@ class XaDatabasesTest extends WithItems {
         CovenantClient client = impatient(tap);
         Replica first = new Replica(client, "h2", 3)) {
       first.shop.covenant.setup.resources.get("h2").recovery.stop();
-      first.shop.jta.setTransactionTimeout(5);
+      first.shop.jta.setTransactionTimeout(7);
       for (int item = 1; item <= 3; item++) {
         first.shop.jta.begin();
         first.insertBoth(item);

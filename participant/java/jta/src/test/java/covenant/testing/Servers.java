@@ -7,7 +7,8 @@ import static org.junit.jupiter.api.Assertions.fail;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.net.InetAddress;
-import java.net.ServerSocket;
+import java.net.InetSocketAddress;
+import java.net.Socket;
 import java.net.URI;
 import java.nio.file.Path;
 import java.sql.Connection;
@@ -20,11 +21,15 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
 
 /** The servers that the environment names, seen from outside any transaction. */
 public final class Servers {
+  /** The free ports stay bound without listening, so the kernel gives them to nobody else. */
+  private static final List<Socket> RESERVED = new CopyOnWriteArrayList<>();
+
   private static final Duration TIMEOUT = Duration.ofSeconds(40);
   private static final Duration POLL = Duration.ofMillis(10);
   private static final Map<String, Connection> CONNECTIONS = new HashMap<>();
@@ -89,8 +94,12 @@ public final class Servers {
 
   /** For a server that must keep its port across restarts. */
   public static int freePort() {
-    try (ServerSocket free = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
-      return free.getLocalPort();
+    try {
+      Socket socket = new Socket();
+      RESERVED.add(socket);
+      socket.setReuseAddress(true);
+      socket.bind(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0));
+      return socket.getLocalPort();
     } catch (IOException e) {
       throw new UncheckedIOException(e);
     }
