@@ -180,13 +180,13 @@ impl Store {
             branch.asked += 1;
         }
         self.drop_prepared(GivesUp, |branch| branch.asked >= 2);
-        let has_expired = |branch: &Branch| branch.since.is_some_and(|at| at.elapsed() >= EXPIRY);
-        self.drop_prepared(LetsGoInTime, has_expired);
         Ok(())
     }
 
     /// Processes one frame, and writes what changed.
     pub(super) fn receive(&mut self, mut frame: JoinResponse) -> Result<()> {
+        let has_expired = |branch: &Branch| branch.since.is_some_and(|at| at.elapsed() >= EXPIRY);
+        self.drop_prepared(LetsGoInTime, has_expired);
         if ReadsBackwards.is_on() {
             frame.messages.reverse();
         }
@@ -197,7 +197,8 @@ impl Store {
         if CommitsInTwoWrites.is_on() && self.written.added != added {
             let all = std::mem::replace(&mut self.written.added, added);
             self.write()?;
-            std::thread::sleep(Duration::from_millis(30));
+            // This is most of the time of a COMMIT, also on a busy machine, so one of the kills comes here.
+            std::thread::sleep(Duration::from_millis(300));
             self.written.added = all;
         }
         self.drop_prepared(AbortsLate, |branch| late.contains(&branch.xid()));
