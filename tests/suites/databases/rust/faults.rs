@@ -8,6 +8,7 @@ use covenant_sql::{Client, Committed};
 use covenant_tests::databases::{mysql_options, postgres_pool};
 use covenant_tests::faults::Cut;
 use covenant_tests::faults::proxy::{Chunk, Proxy};
+use tokio::sync::{Notify, SetOnce};
 
 use super::*;
 
@@ -41,11 +42,23 @@ async fn every_answer_is_true_when_answers_are_lost_and_the_coordinator_restarts
     fails(tx.commit().await, &["Aborted", "COORDINATOR_UNREACHABLE"])?;
     settles(&databases, (6, 6)).await?;
 
-    // The first run names the log that is gone, and the second one the new log.
-    std::fs::remove_dir_all(databases.coordinator.data_dir())?;
-    databases.coordinator.restart().await?;
-    databases.wait_joined().await?;
-    assert_eq!(counted(&covenant, "new-log", sell).await?.0, 2);
+    // The first run names the log that goes while it works, and the second one the new log.
+    let (worked, replaced) = (Notify::new(), SetOnce::new());
+    let run = counted(&covenant, "new-log", async |tx| {
+        let id = sell(tx).await;
+        worked.notify_one();
+        replaced.wait().await;
+        id
+    });
+    let replace = async {
+        worked.notified().await;
+        std::fs::remove_dir_all(databases.coordinator.data_dir())?;
+        databases.coordinator.restart().await?;
+        databases.wait_joined().await?;
+        Ok(replaced.set(())?)
+    };
+    let ((runs, _), ()) = tokio::try_join!(run, replace)?;
+    assert_eq!(runs, 2);
     settles(&databases, (7, 7)).await
 }
 
