@@ -1,5 +1,7 @@
 //! The ledger in a database beside the one on a journal: the same questions, the same answers.
 
+use std::ops::RangeInclusive;
+
 use anyhow::{Context, Result};
 use covenant_ledger::{
     AccountName, Assertion, Currency, Direction, Ledger, Leg, Operation, Options, Served, encode,
@@ -10,6 +12,7 @@ use covenant_postgres as postgres;
 use covenant_postgres_ledger::{Bookkeeping, PostgresLedger};
 use covenant_rules::{Decision, Name, Operator, Vote, Xid};
 use covenant_tests::binary::scratch;
+use covenant_tests::cluster::WAIT_LIMIT;
 use covenant_tests::faults::dice::Dice;
 use covenant_tests::postgres::{Postgres, connect};
 use futures_util::future::try_join_all;
@@ -296,21 +299,30 @@ async fn many_branches_are_in_doubt_on_one_account_as_long_as_they_fit() -> Resu
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// It has one thread, so all calls of a round have begun before the database answers the first.
+#[tokio::test]
 async fn branches_that_come_together_share_transactions_and_never_overdraw() -> Result<()> {
     let server = Postgres::shared()?;
     let url = server.database("together").await?;
     let ledger = open(&url).await?;
     let participant = ledger.participant();
-    // The first eight fit together. Of the second eight only two do, so their group fails and each is tried alone.
     let mut prepared = Vec::new();
-    for seqs in [1..=8, 9..=16] {
+    let mut prepare = async |seqs: RangeInclusive<u64>| {
         let votes = seqs
             .clone()
             .map(|seq| participant.prepare(branch(seq, pay("alice", "bob", 100))));
         let votes = seqs.zip(try_join_all(votes).await?);
         prepared.extend(votes.filter(|(_, vote)| *vote == Vote::Yes).map(|(seq, _)| seq));
-    }
+        anyhow::Ok(())
+    };
+    // The clock stands still while this blocks, so no call stops waiting for its group, however slow the machine is.
+    tokio::time::pause();
+    let (_running, ended) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || ended.recv_timeout(3 * WAIT_LIMIT));
+    // The first eight fit together. Of the second eight only two do, so their group fails and each is tried alone.
+    prepare(1..=8).await?;
+    tokio::time::resume();
+    prepare(9..=16).await?;
     assert_eq!(prepared.len(), 10, "{prepared:?}");
     let client = connect(&url).await?;
     let count = async |rows: &str| Ok::<i64, anyhow::Error>(client.query_one(rows, &[]).await?.get(0));
