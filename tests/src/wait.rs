@@ -73,3 +73,13 @@ pub fn eventually<T>(condition: impl AsyncFnMut() -> Result<T>) -> impl Future<O
     let what = format!("the condition at {}", std::panic::Location::caller());
     async move { wait_until(&what, crate::cluster::WAIT_LIMIT, condition).await }
 }
+
+/// Keeps tokio's paused clock from moving on while the result lives, so nothing times out, however slow the machine is.
+///
+/// Tokio holds that clock while a blocking task runs. The task has a limit, so that a test that hangs still ends.
+#[must_use]
+pub fn hold_clock() -> impl Sized {
+    let (held, released) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || released.recv_timeout(3 * crate::cluster::WAIT_LIMIT));
+    held
+}

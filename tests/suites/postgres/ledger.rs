@@ -12,9 +12,9 @@ use covenant_postgres as postgres;
 use covenant_postgres_ledger::{Bookkeeping, PostgresLedger};
 use covenant_rules::{Decision, Name, Operator, Vote, Xid};
 use covenant_tests::binary::scratch;
-use covenant_tests::cluster::WAIT_LIMIT;
 use covenant_tests::faults::dice::Dice;
 use covenant_tests::postgres::{Postgres, connect};
+use covenant_tests::wait::hold_clock;
 use futures_util::future::try_join_all;
 
 use super::shop::{branch, read_text, xid};
@@ -315,10 +315,9 @@ async fn branches_that_come_together_share_transactions_and_never_overdraw() -> 
         prepared.extend(votes.filter(|(_, vote)| *vote == Vote::Yes).map(|(seq, _)| seq));
         anyhow::Ok(())
     };
-    // The clock stands still while this blocks, so no call stops waiting for its group, however slow the machine is.
+    // No call must stop waiting for its group.
     tokio::time::pause();
-    let (_running, ended) = std::sync::mpsc::channel::<()>();
-    tokio::task::spawn_blocking(move || ended.recv_timeout(3 * WAIT_LIMIT));
+    let _held = hold_clock();
     // The first eight fit together. Of the second eight only two do, so their group fails and each is tried alone.
     prepare(1..=8).await?;
     tokio::time::resume();

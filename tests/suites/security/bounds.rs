@@ -10,6 +10,7 @@ use covenant_net::{Credentials, Files, Gate};
 use covenant_tests::partial_calls::PartialCalls;
 use covenant_tests::prelude::*;
 use covenant_tests::tls::link;
+use covenant_tests::wait::hold_clock;
 use futures_util::StreamExt;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -139,9 +140,7 @@ async fn unfinished_health_checks_cannot_take_the_memory_of_known_peers() -> Res
 
 #[tokio::test(start_paused = true)]
 async fn a_crowd_of_unknown_peers_displaces_only_its_own_oldest() -> Result<()> {
-    // The clock stands still while this blocks, so no peer times out, however slow the machine is.
-    let (_running, ended) = std::sync::mpsc::channel::<()>();
-    tokio::task::spawn_blocking(move || ended.recv_timeout(3 * WAIT_LIMIT));
+    let _held = hold_clock();
     let authority = Authority::new("ours", 99)?;
     let credentials = Credentials::load(&Files::in_dir(authority.issue("coordinator/c1")?))?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
