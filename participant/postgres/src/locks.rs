@@ -111,7 +111,9 @@ pub async fn waits(
             }
         }
     }
-    for sharer in sharers(connection, &Vec::from_iter(places.keys().copied())).await? {
+    let mut longest_first = Vec::from_iter(places.keys().copied());
+    longest_first.sort_by_key(|pid| places[pid]);
+    for sharer in sharers(connection, &longest_first).await? {
         let name = &sharer.name;
         let blocker = owner(
             sharer

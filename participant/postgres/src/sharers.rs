@@ -24,7 +24,7 @@ const ROWS: &str = "
     WHERE t.pid = ANY($1) AND t.locktype = 'tuple' AND t.granted AND t.mode IN ('ExclusiveLock', 'AccessExclusiveLock')
         AND EXISTS (SELECT FROM l s WHERE s.relation = t.relation AND s.mode = 'RowShareLock' AND s.pid IS DISTINCT FROM t.pid)
         AND has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(c.relnamespace, 'USAGE') AND NOT row_security_active(c.oid)
-    ORDER BY w.waitstart LIMIT $2";
+    ORDER BY array_position($1, t.pid) LIMIT $2";
 
 /// A transaction that a waiter will have to wait for.
 pub(crate) struct Sharer {
@@ -35,7 +35,8 @@ pub(crate) struct Sharer {
     pub(crate) name: String,
 }
 
-/// Lists the sharers of the rows that these sessions wait for. A row that cannot be read now is left out.
+/// Lists the sharers of the rows that these sessions wait for. If there are too many rows, those of the first sessions are read.
+/// A row that cannot be read now is left out.
 pub(crate) async fn sharers(connection: &Connection, waiters: &[i32]) -> Result<Vec<Sharer>, Error> {
     let mut all = Vec::new();
     for row in query(connection, ROWS, &[&waiters, &MAX_ROWS]).await? {
