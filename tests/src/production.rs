@@ -27,8 +27,10 @@ impl Shop {
     /// Starts the servers, and writes the page's two password files into the directory.
     pub async fn start(directory: &Path) -> Result<Self> {
         let (orders, stock) = Setup::default().servers().await?;
+        // PostgreSQL 13 would store the password as MD5, which the rules below refuse.
+        let scram = "SET password_encryption = 'scram-sha-256'";
         orders
-            .admin(&format!("ALTER ROLE {USER} PASSWORD '{PASSWORD}'"))
+            .admin(&format!("{scram}; ALTER ROLE {USER} PASSWORD '{PASSWORD}'"))
             .await?;
         orders.run("CREATE TABLE orders (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, item text NOT NULL)").await?;
         let pens = format!(
