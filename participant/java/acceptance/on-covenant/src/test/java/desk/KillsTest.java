@@ -71,7 +71,7 @@ class KillsTest {
     startCoordinator("--init");
     startReplica(0);
     startReplica(1);
-    awaitOutput(1, "the desk is open");
+    awaitOpen(1);
     for (int victim = 0; victim < VICTIMS.size(); victim++) {
       for (String step : IS_ALL ? STEPS : List.of(STEPS.get(2 + victim / 2))) {
         stopAt(step, MESSAGES_PER_KILL);
@@ -141,7 +141,7 @@ class KillsTest {
 
   /** Sends messages, and waits until a transaction of the first replica has stopped. */
   private void stopAt(String step, int messages) throws IOException {
-    awaitOutput(0, "the desk is open");
+    awaitOpen(0);
     int stops = count(0, "stopped ");
     tell(step);
     // The other replica may take all of them while this one is still connecting.
@@ -238,13 +238,8 @@ class KillsTest {
     }
   }
 
-  private void awaitOutput(int replica, String start) {
-    Servers.await(
-        "a replica says: " + start,
-        () -> {
-          assertTrue(replicas[replica].isAlive(), "the replica has ended");
-          return count(replica, start) > 0;
-        });
+  private void awaitOpen(int replica) {
+    Servers.awaitStart(replicas[replica], log(replica), "the desk is open");
   }
 
   private void tell(String line) throws IOException {

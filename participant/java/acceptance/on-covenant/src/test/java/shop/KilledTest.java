@@ -97,8 +97,7 @@ class KilledTest {
   }
 
   /** With a pool of its own, the till commits through its JpaTransactionManager. */
-  private Process startTill(String coordinator, boolean hasOwnPool)
-      throws IOException, InterruptedException {
+  private Process startTill(String coordinator, boolean hasOwnPool) throws IOException {
     Path log = Path.of("target/till.log");
     Process till =
         Servers.java(
@@ -111,11 +110,7 @@ class KilledTest {
             .redirectOutput(log.toFile())
             .start();
     processes.add(till);
-    // On a busy machine the start alone takes longer than the later waits allow.
-    while (!Files.readString(log).contains("the till is open")) {
-      assertTrue(till.isAlive(), "the till has ended");
-      Thread.sleep(100);
-    }
+    Servers.awaitStart(till, log, "the till is open");
     return till;
   }
 

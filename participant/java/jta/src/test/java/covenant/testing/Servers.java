@@ -2,6 +2,7 @@ package covenant.testing;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assertions.fail;
 
 import java.io.IOException;
@@ -10,6 +11,7 @@ import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.Socket;
 import java.net.URI;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.DriverManager;
@@ -24,6 +26,8 @@ import java.util.Map;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
+import java.util.function.LongSupplier;
+import java.util.stream.Stream;
 
 /** The servers that the environment names, seen from outside any transaction. */
 public final class Servers {
@@ -137,12 +141,52 @@ public final class Servers {
   }
 
   public static void await(String what, BooleanSupplier condition) {
+    await(what, condition, () -> 0);
+  }
+
+  private static void await(String what, BooleanSupplier condition, LongSupplier uncountedNanos) {
     long until = System.nanoTime() + TIMEOUT.toNanos();
     while (!condition.getAsBoolean()) {
-      if (System.nanoTime() - until > 0) {
+      long late = System.nanoTime() - until;
+      if (late > 0 && late > uncountedNanos.getAsLong()) {
         fail("waited " + TIMEOUT + " until " + what);
       }
       LockSupport.parkNanos(POLL.toNanos());
+    }
+  }
+
+  /**
+   * Waits until a new process has written this text. An application needs seconds of CPU time to
+   * start, so the time for which it waits for a core does not count against the limit.
+   */
+  public static void awaitStart(Process process, Path log, String text) {
+    await(
+        text,
+        () -> {
+          assertTrue(process.isAlive(), "the process has ended; see " + log);
+          try {
+            return Files.readString(log).contains(text);
+          } catch (IOException e) {
+            throw new UncheckedIOException(e);
+          }
+        },
+        () -> queuedNanos(process));
+  }
+
+  /** The longest time that one thread has waited for a core, or 0 if the system does not say. */
+  private static long queuedNanos(Process process) {
+    try (Stream<Path> threads = Files.list(Path.of("/proc/" + process.pid() + "/task"))) {
+      return threads.mapToLong(Servers::queuedNanos).max().orElse(0);
+    } catch (IOException unknown) {
+      return 0;
+    }
+  }
+
+  private static long queuedNanos(Path thread) {
+    try {
+      return Long.parseLong(Files.readString(thread.resolve("schedstat")).split(" ")[1]);
+    } catch (IOException ended) {
+      return 0;
     }
   }
 }
