@@ -20,6 +20,7 @@ from ._core.lifecycle import Core
 from ._core.opening import LOCK_TIMEOUT_S as LOCK_TIMEOUT_S
 from ._core.opening import TIMEOUT_S as TIMEOUT_S
 from ._core.setup import Setup
+from ._core.sharing_rule import CHOICES, SharingRule
 from ._core.state import COMMITTED
 from .errors import Aborted, AlreadyDone, Conflict, Error, Misuse, SetupError, Unknown, effect_of
 from .transaction import AsyncTransaction, BaseTransaction, Transaction, _of_block
@@ -65,12 +66,16 @@ class _Base(Generic[Tx]):
         call_timeout: float = CALL_TIMEOUT_S,
         follow_threads: bool = True,
         commit_before_response: bool | None = None,
+        connection_settings: str | None = None,
     ) -> None:
+        if connection_settings not in (None, *CHOICES):
+            raise SetupError("BAD_ARGUMENT", f"connection_settings is {connection_settings!r}; give one of {CHOICES}")
         if not isinstance(commit_before_response, bool | None):
             raise SetupError("BAD_ARGUMENT", f"commit_before_response is {commit_before_response!r}; give False or True")
         if not isinstance(follow_threads, bool):
             raise SetupError("BAD_ARGUMENT", f"follow_threads is {follow_threads!r}; give False or True")
         self._setup = Setup(coordinator, databases, keys_in, credentials, call_timeout, self._io.is_async)
+        self._setup.sharing_rule = SharingRule(connection_settings)
         if commit_before_response is not None:
             self._setup.timing.is_before_response = commit_before_response
             for source in self._setup.sources.values():

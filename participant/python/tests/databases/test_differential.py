@@ -1,6 +1,11 @@
 """Runs the same random program with and without Covenant. The variable SEED chooses other programs."""
 
+import json
+import os
+import subprocess
+import sys
 from contextlib import ExitStack, nullcontext
+from pathlib import Path
 
 import pytest
 from django.test import modify_settings, override_settings
@@ -13,7 +18,8 @@ from covenant_sql.sqlalchemy import manage
 from .django_shop import setup  # noqa: F401
 from .orm import MODELS, application
 from .programs import DjangoRun, SessionRun
-from .shop import BOTH, COORDINATOR, engine_url
+from .shop import BOTH, COORDINATOR, SEED, engine_url, sql
+from .tenant_programs import SCHEMA, programs
 from .tenants import Aliases, Sessions
 from .test_django import added_alias, closed_connections  # noqa: F401
 from .test_orm_escapes import engines_of
@@ -22,6 +28,7 @@ from .test_orm_random import RUNS, dice  # noqa: F401
 # ruff: noqa: F811
 pytestmark = pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")
 SESSIONS = ("engines", "connections", "twophase")
+RELEASES = ("c4536543", "a3990fa2")
 
 
 def assert_same(ours, plain, program):
@@ -105,3 +112,38 @@ def test_django_with_tenants(dice, backend):
         for _ in range(RUNS // 3):
             program = Aliases.program(dice)
             assert Aliases(ours, "stock", outside).run(program) == Aliases(plain, "plain_stock", nullcontext).run(program)
+
+
+def results(mode, count, library=None):
+    tests = Path(__file__).parents[1]
+    command = [sys.executable, "-m", "databases.tenant_programs", mode, str(SEED), str(count)]
+    path = os.pathsep.join(map(str, [*([library] if library else ()), tests]))
+    return json.loads(subprocess.check_output(command, env={**os.environ, "PYTHONPATH": path}))
+
+
+def library_of(release, folder):
+    root = Path(__file__).parents[4]
+    files = subprocess.check_output(["git", "-C", root, "archive", f"{release}:participant/python/src"])
+    folder.mkdir()
+    subprocess.run(["tar", "-xC", folder], input=files, check=True)
+    return folder
+
+
+def test_what_was_right_on_a_release_is_right_today(tmp_path):
+    sql("orders", SCHEMA)
+    try:
+        plain, today = (results(mode, count := 6 * RUNS) for mode in ("plain", "block"))
+        released = [results("block", count, library_of(one, tmp_path / one)) for one in RELEASES]
+    finally:
+        sql("orders", "DROP SCHEMA books CASCADE")
+    for program, right, ours, *theirs in zip(programs(SEED, count), plain, today, *released, strict=True):
+        # Only a trigger whose rows have several settings cannot get them.
+        seen = {(line[0], line[4:]) for line in right[2]}
+        is_mixed = len(seen) > len(dict(seen))
+        assert right[0] is None, program
+        assert ours[:2] == right[:2], program
+        assert ours == right or (is_mixed and right not in theirs), program
+    # Each release is right on some programs and wrong on others, so each was really run.
+    for theirs in released:
+        counts = [sum(one == right for one, right in zip(run, plain, strict=True)) for run in (theirs, today)]
+        assert 0 < counts[0] < counts[1]

@@ -2,10 +2,14 @@
 
 import asyncio
 import io
+import math
+import os
 from contextlib import nullcontext, suppress
+from urllib.parse import urlsplit
 
 import pytest
 from django.db import DatabaseError, connections, transaction
+from django.test import override_settings
 from sqlalchemy import MetaData, Table, column, create_engine, event, select, text
 from sqlalchemy.ext.asyncio import async_sessionmaker
 from sqlalchemy.orm import Session, sessionmaker
@@ -17,7 +21,7 @@ from covenant_sql.sqlalchemy import manage, transaction_of
 from .django_shop import setup  # noqa: F401
 from .orm import Cancelled, application, async_engines, place, url_for
 from .shop import COORDINATOR, by_url, insert, items, sql
-from .test_django import closed_connections  # noqa: F401
+from .test_django import added_alias, closed_connections  # noqa: F401
 
 VISIBLE = text("SELECT tenant FROM tenants.note")
 
@@ -131,6 +135,34 @@ def test_one_plain_session_asks_for_no_setting(monkeypatch, options):
     assert items() == [[1, 2], [1, 2]]
 
 
+def test_sessions_and_connections_that_set_nothing_ask_for_no_setting(monkeypatch):
+    monkeypatch.delattr(Server, "read")
+    with application(pool_size=2) as app, app.engines["orders"].connect() as held, app.covenant.transaction():
+        event.listen(held.engine, "before_cursor_execute", lambda on, *_: on.info.update(started=0))
+        for item in (1, 2):
+            with app.sessions.begin() as session:
+                place(session, item)
+            assert held.scalar(text("SELECT count(*) FROM item")) == item
+    assert items() == [[1, 2], [1, 2]]
+
+
+def test_a_hook_that_sets_only_for_a_tenant_is_not_taken_for_a_counter(notes):
+    with application() as app:
+        engine, tenant = app.engines["orders"], None
+
+        def choose(connection, record, _):
+            if tenant and record.info.get("tenant") != tenant:
+                record.info["tenant"] = tenant
+                connection.execute(f"SET shop.owner = '{tenant}'")
+                connection.commit()
+
+        event.listen(engine, "checkout", choose)
+        with app.covenant.transaction():
+            for tenant in (None, None, "red", "red", "blue"):
+                with Session(engine) as session:
+                    assert session.scalar(VISIBLE) == tenant
+
+
 def test_another_database_is_refused():
     with application(pool_size=2) as app, app.engines["orders"].connect() as first:
         event.listen(first.engine, "do_connect", lambda _, __, ___, named: named.update(dbname="other"))
@@ -139,14 +171,85 @@ def test_another_database_is_refused():
                 connection.execute(text("SELECT 1"))
 
 
-def test_django_refuses_to_guess_the_tenant_of_a_failed_transaction():
-    with pytest.raises(Misuse, match="OTHER_SETTINGS"), transaction.atomic(), connections["default"].cursor() as cursor:
-        cursor.execute("SET LOCAL search_path = red")
+def on_default(statement, *values):
+    cursor = connections["default"].cursor()
+    cursor.execute(statement, values)
+    return cursor.fetchone()[0] if cursor.description else None
+
+
+@pytest.mark.parametrize(
+    "choice",
+    ["SET LOCAL shop.owner = 'red'", "SELECT set_config('shop.owner', 'red', true)", "SELECT tenants.become('red')"],
+)
+def test_djangos_outside_has_the_last_known_tenant_of_a_failed_transaction(notes, monkeypatch, choice):
+    monkeypatch.setattr(connections["default"].covenant_server, "_catalog_at", -math.inf)
+    with transaction.atomic():
+        on_default(choice)
+        with suppress(Cancelled), transaction.atomic():
+            on_default("SET LOCAL shop.owner = 'blue'")
+            on_default("SELECT 1")
+            raise Cancelled
         with pytest.raises(DatabaseError):
-            cursor.execute("SELECT 1 / 0")
+            on_default("SELECT 1 / 0")
         with outside():
-            connections["default"].cursor().execute("INSERT INTO item (id) VALUES (1)")
+            assert on_default(VISIBLE.text) == "red"
+        transaction.set_rollback(True)
+
+
+def test_django_refuses_to_guess_a_tenant_that_it_has_not_read():
+    with pytest.raises(Misuse, match="OTHER_SETTINGS"), transaction.atomic():
+        on_default("SET LOCAL search_path = red")
+        with pytest.raises(DatabaseError):
+            on_default("SET LOCAL ROLE nobody_here")
+        with outside():
+            on_default("INSERT INTO public.item (id) VALUES (1)")
     assert items() == [[], []]
+
+
+@pytest.mark.parametrize("is_pooled", [False, True])
+def test_djangos_outside_runs_what_allows_no_transaction(notes, is_pooled):
+    port = urlsplit(os.environ["POOLED_ORDERS_URL" if is_pooled else "ORDERS_URL"]).port
+    with added_alias("own", "default", PORT=port), transaction.atomic("own"):
+        connections["own"].cursor().execute("SET LOCAL shop.owner = 'red'")
+        with outside():
+            connections["own"].cursor().execute("CREATE INDEX CONCURRENTLY ON tenants.note (tenant)")
+        connections["own"].cursor().execute("SET LOCAL search_path = tenants")
+        with outside(), pytest.raises(Misuse, match="pooler") if is_pooled else nullcontext():
+            connections["own"].cursor().execute("CREATE INDEX CONCURRENTLY ON note (tenant)")
+            assert connections["own"].connection.execute("SHOW search_path").fetchone() != ("tenants",)
+    assert sql("orders", "SELECT count(*) FROM pg_indexes WHERE schemaname = 'tenants'") == [(2 - is_pooled,)]
+
+
+@pytest.mark.parametrize(("choice", "later", "warnings"), [(None, None, 2), ("separate", None, 0), ("shared", "red", 0)])
+def test_a_local_setting_holds_for_the_block_by_choice(notes, caplog, choice, later, warnings):
+    engine = create_engine(url_for("psycopg"))
+    with (
+        manage(Covenant(COORDINATOR, {"orders": engine}, connection_settings=choice)).transaction(),
+        Session(engine) as session,
+    ):
+        session.execute(text("SET LOCAL shop.owner = 'red'"))
+        for _ in range(2):
+            session.commit()
+            assert session.scalar(VISIBLE) == later
+    engine.dispose()
+    with (
+        override_settings(COVENANT={"COORDINATOR": COORDINATOR, "CONNECTION_SETTINGS": choice}),
+        transaction.atomic("stock"),
+    ):
+        with transaction.atomic():
+            on_default("SET LOCAL shop.owner = 'red'")
+            with outside():
+                assert on_default(f"SELECT ({VISIBLE.text} LIMIT 1)") == (None if choice == "shared" else "red")
+        assert [on_default(f"SELECT ({VISIBLE.text} LIMIT 1)") for _ in range(2)] == [later] * 2
+    assert caplog.text.count("without the local value of shop.owner") == warnings
+
+
+def test_a_listener_that_sets_the_tenant_again_gets_no_warning(notes, caplog):
+    with application() as app, app.covenant.transaction(), listening(app.engines["orders"])(info={"of": "red"}) as session:
+        for _ in range(2):
+            assert session.scalar(VISIBLE) == "red"
+            session.commit()
+    assert "local value" not in caplog.text
 
 
 def test_the_error_gives_a_tenants_role_its_grants():
@@ -256,3 +359,18 @@ def test_a_reading_of_the_settings_loses_no_write_that_had_no_text(way):
         session.execute(text("SET LOCAL shop.owner = 'red'"))
     engine.dispose()
     assert items() == [[1], []]
+
+
+@pytest.mark.parametrize("driver", ["pymysql", "mysqldb"])
+def test_a_key_is_stored_in_the_pools_database_and_not_in_the_tenants(driver):
+    engines = {"orders": create_engine(url_for("psycopg")), "stock": create_engine(url_for(driver))}
+    event.listen(engines["stock"], "checkout", lambda connection, *_: connection.select_db("other"))
+    covenant = Covenant(COORDINATOR, engines, keys_in="stock")
+
+    def work(tx):
+        insert(tx, 1, ("orders",))
+        Session(engines["stock"]).connection().exec_driver_sql("SELECT 1")
+        tx.connection("stock").execute("INSERT INTO stock.item (id) SELECT 1 FROM DUAL WHERE DATABASE() = 'other'")
+
+    assert [covenant.run("k", work).already_done for _ in range(2)] == [False, True]
+    assert items() == [[1], [1]]

@@ -160,7 +160,7 @@ class Branch(ABC):
     def check_statement(self, query: object) -> None:  # noqa: B027
         """Raises if a statement would end the database transaction, and the server would not refuse it."""
 
-    def expect(self, query: object) -> None:  # noqa: B027
+    def expect(self, query: object, values: object = None) -> None:  # noqa: B027
         """Learns the application's next statement. None stands for statements that the library cannot read."""
 
     def expose(self) -> None:  # noqa: B027
@@ -216,10 +216,10 @@ class Branch(ABC):
         finally:
             self.is_reserved = False
 
-    async def before(self, query: object) -> None:
+    async def before(self, query: object, values: object = None) -> None:
         """Comes before each statement of the application, and raises to refuse it."""
         self.check_statement(query)
-        self.expect(query)
+        self.expect(query, values)
         await self.make_ready()
         if self.notifications:
             await self.notifications.note()
@@ -228,7 +228,7 @@ class Branch(ABC):
         """As `before`, for a statement that does not come through SQLAlchemy."""
         if self.lease:
             await self.lease.before(query, values)
-        await self.before(query)
+        await self.before(query, values)
 
     async def before_savepoint(self) -> None:
         """Comes before a child's savepoint is set or ended."""
@@ -269,6 +269,14 @@ class Branch(ABC):
         with self._about_settings():
             return await server.read(self.run_own)
 
+    async def ask_about_settings(self, sql: str) -> Answer:
+        """As `read_settings`, for another query, once the transaction has its snapshot."""
+        with self._about_settings():
+            return await self.run_own(sql)
+
+    async def run_triggers(self, name: str) -> None:  # noqa: B027
+        """Runs a deferred trigger of PostgreSQL now, and raises what the commit would."""
+
     async def write_settings(self, server: Server, settings: Settings, is_local: bool = True) -> None:
         """As `Server.write`. A failure fails the transaction."""
         with self._about_settings():
@@ -308,10 +316,10 @@ class Branch(ABC):
             self._half_batches.setdefault(self.state.innermost, Aborted("STATEMENT_FAILED", why))
 
     @contextmanager
-    def statement(self, query: object, many: bool = False, handle: Scope | None = None) -> Iterator[None]:
+    def statement(self, query: object, many: bool = False, values: object = None) -> Iterator[None]:
         """Surrounds a statement that a framework runs on the blocking connection with a cursor of its own."""
-        with self.used(handle or self.state.root):
-            block(self.before_plain(query))
+        with self.used(self.state.root):
+            block(self.before_plain(query, values))
             try:
                 yield
             except BaseException as error:

@@ -30,7 +30,7 @@ from .setup import Setup
 from .state import COMMITTED, PREPARED, ROLLED_BACK, UNKNOWN, log
 from .steps import clean_up, run_steps
 from .work import Work
-from .writers import only_writer, refuse_notifications, restore_writers
+from .writers import only_writer, refuse_notifications, settle_checks
 
 MAX_FLUSHES = 100
 """How often sessions are flushed while their listeners add more. SQLAlchemy's own commit has the same bound."""
@@ -318,7 +318,7 @@ class Core(Opening):
                 raise half_batch
         if work.events and not (work.operations or work.numbers or branches or self._child or self.has_key):
             raise Misuse("NO_BRANCH", "the transaction has events and nothing else; use a database or a participant in it")
-        await restore_writers(self, io, branches)
+        await settle_checks(self, io, branches)
         is_only_sql = not (work.operations or work.events or self._has_called or self._child)
         if self.state.is_test:
             await self._commit_in_test(io, branches, is_only_sql)

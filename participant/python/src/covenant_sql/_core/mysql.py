@@ -7,9 +7,9 @@ shows this module every statement and every error of the connection.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from .._drivers import Answer, MysqlDriver, as_text, settled
 from ..errors import Conflict, Error, Misuse, SetupError, Unknown, causes_of, marked
@@ -28,6 +28,8 @@ ENDING_CONFLICTS = (1020, 1213, 1613, 1614, 3101)
 """They roll back the whole branch, with its savepoints."""
 CONFLICTS, _DENIED = (1205, 3572, *ENDING_CONFLICTS), (1044, 1142, 1143)
 _DUPLICATES = (1022, _DUPLICATE, 1586)
+_ELSEWHERE = (_NO_TABLE, _NO_SCHEMA, _IS_NULL)
+"""The selected database is not the agent's."""
 _NOTED_ID = (
     "/*M! @covenant_connection := GREATEST(CAST(IFNULL(@covenant_connection, 0) AS UNSIGNED), */ CONNECTION_ID() /*M! ) */"
 )
@@ -46,6 +48,8 @@ _SHARED_LOCK = re.compile(r"\bLOCK\s+IN\s+SHARE\s+MODE\b", re.IGNORECASE)
 _WRITES = re.compile(r"(?:INSERT|UPDATE|REPLACE)\b")
 _CHANGES = re.compile(r"(?:INSERT|UPDATE|REPLACE|DELETE)\b")
 _READS = re.compile(r"[(\s]*(?:SELECT|SHOW|DESC|DESCRIBE|EXPLAIN|RELEASE)\b")
+
+T = TypeVar("T")
 
 
 def _name_in(found: re.Match[str]) -> str:
@@ -67,7 +71,8 @@ class MysqlBranch(Branch):
     _has_fences: bool | None = None
     """It is None until they were tried."""
     _is_serializable: bool | None = None
-    _fenced_in = ""
+    _home = ""
+    """The database with the agent's tables, once that is known not to be the selected one."""
     _sql = ""
     """The application's last statement."""
     _has_earlier_answer = False
@@ -104,9 +109,25 @@ class MysqlBranch(Branch):
         except self.driver.errors as error:
             raise self._explain_own(error) from error
 
-    def _matching(self) -> str:
-        matches = f" WHERE LEFT(SHA2(CONCAT(seed, DATABASE()), 256), 32) = '{self.identity}'" if self.identity else ""
-        return f"FROM covenant_identity{matches}"
+    def _table(self, name: str) -> str:
+        return f"`{self._home.replace('`', '``')}`.covenant_{name}" if self._home else f"covenant_{name}"
+
+    def _if_matching(self, text: str) -> str:
+        """An expression with this text. In another database it is NULL, which no column takes."""
+        database = f"X'{self._home.encode().hex()}'" if self._home else "DATABASE()"
+        matches = f" WHERE LEFT(SHA2(CONCAT(seed, {database}), 256), 32) = '{self.identity}'" if self.identity else ""
+        return f"(SELECT '{text}' FROM {self._table('identity')}{matches})"
+
+    async def _at_home(self, step: Callable[[], Awaitable[T]]) -> T:
+        """Runs a step on the agent's tables. If a tenant's database is selected, it runs it again in that of the pool."""
+        try:
+            return await step()
+        except self.driver.errors as error:
+            home = self.lease.database() if self.lease else ""
+            if home in ("", self._home) or self.driver.number(error) not in (*_ELSEWHERE, *_DENIED):
+                raise
+            self._home = home
+        return await step()
 
     async def open(self) -> None:
         self._savepoints, self._timeouts, self._statements = {}, Timeouts("branch"), Statements()
@@ -139,7 +160,8 @@ class MysqlBranch(Branch):
     async def _insert_session_row(self, *before: str) -> None:
         """By this row, the agent finds the transaction of a session that waits for a lock or holds one."""
         try:
-            await self._run_all([*before, f"INSERT INTO covenant_session VALUES ({_NOTED_ID}, '{self.xa_id}')"])
+            row = f"VALUES ({_NOTED_ID}, '{self.xa_id}')"
+            await self._at_home(lambda: self._run_all([*before, f"INSERT INTO {self._table('session')} {row}"]))
         except self.driver.errors as error:
             if self.driver.number(error) not in (_READ_ONLY, _DUPLICATE):
                 raise
@@ -157,26 +179,24 @@ class MysqlBranch(Branch):
             # A transaction in one database needs neither the table nor the right to write.
             with suppress(*self.driver.errors):
                 rows = ", ".join(f"(CONNECTION_ID(), '{id}')" for id in self._fence_ids())
-                await self.run_own(f"INSERT INTO covenant_session VALUES {rows}")
+                await self._at_home(lambda: self.run_own(f"INSERT INTO {self._table('session')} VALUES {rows}"))
                 self._has_fences = True
 
     async def _before_use(self, sql: str) -> None:
-        """The fences must be deleted where they are, also after the application has selected a tenant's database."""
-        if self._has_fences and not self._fenced_in and first_word(sql) == "USE":
-            self._fenced_in = f"`{as_text((await self.run_own('SELECT DATABASE()')).rows[0][0]).replace('`', '``')}`."
+        """Its rows must be deleted where they are, also after the application has selected a tenant's database."""
+        if (self._has_fences or self._has_session_row) and not self._home and first_word(sql) == "USE":
+            self._home = as_text((await self.run_own("SELECT DATABASE()")).rows[0][0])
 
     def _fence_ids(self) -> list[str]:
         """They differ for each branch, because a prepared one keeps its rows locked while its connection serves others."""
         return [f"{str(self.xa_id)[:-1]}!", f"{self.xa_id}~"]
 
     def _deleting_session_rows(self) -> list[str]:
-        """The statements that the caller must send, or else roll the branch back."""
         # MySQL checks the rights on an alias in the selected database.
-        table = f"{self._fenced_in}covenant_session"
-        target = f"{table} FROM {table}" if self._fenced_in else f"s FROM {table} AS s"
+        table = self._table("session")
+        target = f"{table} FROM {table}" if self._home else f"s FROM {table} AS s"
         # For a list of ids, MySQL scans the connection's rows and locks the gaps between them.
         ids = self._fence_ids() * bool(self._has_fences) + [str(self.xa_id)] * self._has_session_row
-        self._has_session_row = self._has_fences = False
         return [f"DELETE {target} FORCE INDEX (PRIMARY) WHERE connection_id = {_OWN_ID} AND xa_id = '{id}'" for id in ids]
 
     async def before_query(self, sql: str) -> str | None:
@@ -302,7 +322,7 @@ class MysqlBranch(Branch):
             timeouts = Timeouts("claim")
             try:
                 await self._run_all(timeouts.lowering(dict.fromkeys(LOCK_TIMEOUTS, lock_timeout)))
-                return await self._claim(f"X'{key.encode().hex()}'")
+                return await self._at_home(lambda: self._claim(f"X'{key.encode().hex()}'"))
             except self.driver.errors as error:
                 if self.driver.number(error) in (*CONFLICTS, _CANCELLED):
                     raise key_in_use() from error
@@ -314,20 +334,18 @@ class MysqlBranch(Branch):
                     self.is_cut = True
 
     async def _claim(self, key: str) -> str | None:
+        table = self._table("key")
         try:
-            insert = f"INSERT INTO covenant_key (`key`, transaction_id) SELECT {key}, '{self.state.id}' {self._matching()}"
-            if (await self.run_own(insert)).changed != 1:
-                raise self.wrong_database()
+            await self.run_own(
+                f"INSERT INTO {table} (`key`, transaction_id) VALUES ({key}, {self._if_matching(self.state.id)})"
+            )
             return None
         except self.driver.errors as error:
             if self.driver.number(error) != _DUPLICATE:
                 raise
         # The failed INSERT holds a shared lock on the row, so it is still there.
-        return as_text(
-            (await self.run_own(f"SELECT transaction_id FROM covenant_key WHERE `key` = {key} LOCK IN SHARE MODE")).rows[0][
-                0
-            ]
-        )
+        found = await self.run_own(f"SELECT transaction_id FROM {table} WHERE `key` = {key} LOCK IN SHARE MODE")
+        return as_text(found.rows[0][0])
 
     async def begin_children(self, depths: Sequence[int]) -> None:
         self.check_connection()
@@ -386,14 +404,21 @@ class MysqlBranch(Branch):
             is_rolled_back = self._error and not self.driver.is_closed()
             raise (self.swallowed(self._error) if is_rolled_back else self._explain_own(error)) from error
 
-    async def check_commit(self, proof: str = "", always: bool = False) -> None:
-        """It also inserts a `proof`, unless the branch is read-only and need not be prepared `always`."""
+    async def check_commit(self, proves: bool = False, always: bool = False) -> None:
+        """With `proves` it also inserts the proof, unless the branch is read-only and need not be prepared `always`."""
+
+        def statements() -> list[str]:
+            if not (proves and (always or not self._is_read_only)):
+                return self._deleting_session_rows()
+            proof = f"{self.xa_id.deadline}, {self._if_matching(str(self.xa_id))}"
+            return [*self._deleting_session_rows(), f"INSERT INTO {self._table('proof')} VALUES ({proof})"]
+
         with self._ending():
             if self._lacks_session_row():
                 # After a rollback to an unknown savepoint the row may be there, and deleting an absent one locks a gap.
                 await self._insert_session_row()
-            proofs = [proof] if proof and (always or not self._is_read_only) else []
-            await self._roll_back_to(*self._deleting_session_rows(), *proofs, "SAVEPOINT covenant", "ROLLBACK TO covenant")
+            await self._at_home(lambda: self._roll_back_to(*statements(), "SAVEPOINT covenant", "ROLLBACK TO covenant"))
+            self._has_session_row = self._has_fences = False
         if failed := self.failed_statement():
             raise failed
 
@@ -402,9 +427,7 @@ class MysqlBranch(Branch):
         self._is_started = False
 
     async def prepare(self, always: bool) -> None:
-        # In another database the id is NULL, which its column refuses.
-        name = f"(SELECT '{self.xa_id}' {self._matching()})"
-        await self.check_commit(f"INSERT INTO covenant_proof VALUES ({self.xa_id.deadline}, {name})", always)
+        await self.check_commit(True, always)
         if self._is_read_only and not always:
             self.is_reader = True
             return
@@ -437,7 +460,7 @@ class MysqlBranch(Branch):
         if self.state.is_coordinated and not self.is_reader:
             await self.check_commit()
         with self._ending():
-            await self._run_all(self._deleting_session_rows())
+            await self._at_home(lambda: self._run_all(self._deleting_session_rows()))
             await self._end()
         try:
             await self.run_own(f"XA COMMIT {self.xa_id.for_mysql()} ONE PHASE")
@@ -488,7 +511,7 @@ class MysqlBranch(Branch):
         return None
 
     def _explain_own(self, error: Exception) -> Error:
-        if (number := self.driver.number(error)) in (_NO_TABLE, _NO_SCHEMA, _IS_NULL):
+        if (number := self.driver.number(error)) in _ELSEWHERE:
             return self.wrong_database()
         if number in _DENIED:
             return self.not_allowed(error, _GRANTS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from .._drivers import Commit, PostgresDriver, Status, as_text, filled
@@ -154,10 +154,13 @@ class PostgresBranch(Branch):
         self.driver.adopt()
         self.hook_commit_and_rollback()
 
-    def expect(self, query: object) -> None:
+    def expect(self, query: object, values: object = None) -> None:
         if not self.has_snapshot:
             text = "" if query is None else self.driver.text_of(query)
-            word = first_word(text)
+            if (word := first_word(text)) == "SET" and values and self._early is not None:
+                # The statement itself reports a wrong value.
+                with suppress(Exception):
+                    text = self.driver.with_values(query, values)
             self.has_snapshot, self._has_lock = word in QUERIES, self._has_lock or word == "LOCK"
             self._early = (*self._early, text) if self._early is not None and is_repeatable(text) else None
             self.is_blank &= word in _AT_SAVEPOINTS and ";" not in text
@@ -353,6 +356,9 @@ class PostgresBranch(Branch):
         self.is_reader = True
         return True
 
+    async def run_triggers(self, name: str) -> None:
+        await self._run_at_savepoint(f"SET CONSTRAINTS {name} IMMEDIATE")
+
     async def check_commit(self) -> None:
         await self._run_at_savepoint("SET CONSTRAINTS ALL IMMEDIATE")
 
@@ -411,8 +417,8 @@ class PostgresBranch(Branch):
         if keyword := ending_in(text, self.driver.parameter("standard_conforming_strings") == "off"):
             raise self.would_end(keyword)
 
-    async def before(self, query: object) -> None:
-        await super().before(query)
+    async def before(self, query: object, values: object = None) -> None:
+        await super().before(query, values)
         self.is_touched = True
         if _ABOUT_SETTINGS.search(text := self.driver.text_of(query)):
             if _SAVEPOINT.search(text):

@@ -41,6 +41,7 @@ _CALLS = re.compile(
     r"\bSELECT\s+(?:\*\s+FROM\s+)?(?!pg_|current_|(?:count|min|max|sum|avg|coalesce|exists|now|nextval)\b)[\w.\"]+\s*\(",
     re.IGNORECASE,
 )
+_FROM = re.compile(r"\bFROM\b", re.IGNORECASE)
 _ABOUT_LAST_STATEMENT = re.compile(r"\b(?:ROW_COUNT|FOUND_ROWS|warning_count|error_count)\b", re.IGNORECASE)
 _DOTTED = r"[a-z_][a-z0-9_]*(?:[.][a-z_][a-z0-9_]*)+"
 _VARIABLE = re.compile(
@@ -51,6 +52,11 @@ _TARGET = re.compile(r"\b(?:(?:RE)?SET\s+(?:(?:LOCAL|SESSION)\s+)?|set_config\s*
 _NAME_IS_VALUE = re.compile(r"\b(?:set_config|current_setting)\s*\(\s*[%$]", re.IGNORECASE)
 _USER_VARIABLE = re.compile(r"(?<![@\w])@\w{1,64}\b", re.ASCII)
 
+_WITHOUT_HIDDEN = (
+    "SELECT coalesce('WITH ' || string_agg(t || ' AS (SELECT (NULL::' || t || ').*)', ', '), '') "
+    "FROM unnest('{pg_proc,pg_policy,pg_attrdef,pg_rewrite}'::text[]) t WHERE NOT has_table_privilege(t, 'SELECT')"
+)
+"""Gives a clause that puts an empty table in the place of each catalog that the role may not read."""
 _POSTGRES_CATALOG = (
     f"SELECT DISTINCT (regexp_matches(text, '(?:current_setting|set_config) *[(][[:space:]]*''({_DOTTED})''', 'gi'))[1] "
     "FROM (SELECT prosrc FROM pg_proc WHERE oid >= 16384 "
@@ -71,11 +77,16 @@ _POSTGRES_SETTERS = (
 )
 """The functions that change settings, and whether they do so locally."""
 _POSTGRES_SETTINGS = (
-    "SELECT name, setting FROM pg_settings WHERE source IN ('session', 'client') "
+    "SELECT name, setting, source FROM pg_settings WHERE source IN ('session', 'client') "
     f"AND name !~ '^(transaction_.*|trace_notify|client_min_messages|{_NOT_COMPARED})$|[.]' "
-    "UNION ALL VALUES ('role', current_user::text), ('database', current_database()::text) "
-    "UNION ALL SELECT name, coalesce(current_setting(name, true), '') FROM unnest('{%s}'::text[]) name"
+    "UNION ALL VALUES ('role', current_user::text, ''), ('database', current_database()::text, '') "
+    "UNION ALL SELECT name, coalesce(current_setting(name, true), ''), '' FROM unnest('{%s}'::text[]) name"
 )
+_STRONGER_ROLE = (
+    "CASE WHEN current_setting('is_superuser') = 'off' AND pg_has_role(session_user, current_user, 'USAGE') "
+    "THEN set_config('role', %s, true) END"
+)
+"""Leaves the current role if that loses no right. A login inherits the rights of its roles, but not that of a superuser."""
 _MYSQL_CATALOG = (
     "SELECT routine_definition FROM information_schema.routines WHERE routine_schema = DATABASE() "
     "UNION ALL SELECT action_statement FROM information_schema.triggers WHERE event_object_schema = DATABASE()"
@@ -106,9 +117,15 @@ def _scan(text: str, is_mysql: bool) -> tuple[Effect, frozenset[str], bool]:
     if has_call := has_function and _SET_CONFIG.search(text):
         spans += _IS_LOCAL.findall(text)
     effect = _effect_of(spans)
-    if not spans and not (has_call or word in ("CALL", "DO") or (word == "SELECT" and _CALLS.search(text))):
+    if not spans and not (has_call or word in ("CALL", "DO") or _calls_function(word, text)):
         effect = Effect.NONE
     return effect, frozenset(_VARIABLE.findall(text.replace('"', "")) if is_command or has_function else ()), has_function
+
+
+def _calls_function(word: str, text: str) -> bool:
+    if word in ("SELECT", "VALUES") and not _FROM.search(text):
+        text = re.sub(",|VALUES *[(]", " SELECT ", text, flags=re.IGNORECASE)
+    return word in ("SELECT", "VALUES", "WITH") and bool(_CALLS.search(text))
 
 
 def _effect_of(are_local: Iterable[object]) -> Effect:
@@ -155,9 +172,18 @@ class Server:
         self.variables: frozenset[str] = frozenset()
         self._catalog_at = -math.inf
         self.setters: dict[str, bool] = {}
+        """The functions that change settings, and whether they do so locally. An empty name stands for hidden ones."""
+        self.from_client: Settings = {}
+        """What the driver sets when it connects."""
+        self.has_seen_setter = False
+        """A statement may have changed a setting on one of the pool's connections."""
 
     def _knows_catalog(self) -> bool:
         return time.monotonic() <= self._catalog_at + CATALOG_S
+
+    def may_have_setters(self) -> bool:
+        """Whether a function may change a setting."""
+        return bool(self.setters) or not self._knows_catalog()
 
     def is_local(self, effect: Effect, text: str) -> bool:
         """Whether a statement's change ends with its transaction. Unless it names a function, all must agree on that."""
@@ -177,6 +203,11 @@ class Server:
 
     def learn(self, text: str, values: Any = None) -> Effect:
         """Comes before a statement of the application."""
+        effect = self._effect(text, values)
+        self.has_seen_setter |= bool(effect)
+        return effect
+
+    def _effect(self, text: str, values: Any) -> Effect:
         effect, names, has_function = (_known_scan if len(text) <= _MAX_CACHED_CHARACTERS else _scan)(text, self.is_mysql)
         if names:
             self._add(names)
@@ -188,25 +219,33 @@ class Server:
                 self._add(one for one in given[::step] if isinstance(one, str) and re.fullmatch(_DOTTED, one.lower()))
             if effect is Effect.HIDDEN:
                 return _effect_of(one for one in given if isinstance(one, bool))
-        if effect is Effect.HIDDEN and not (has_function or self.setters) and self._knows_catalog():
-            return Effect.NONE if first_word(text) in ("SELECT", "CALL") else effect
+        if effect is Effect.HIDDEN and not (has_function or self.may_have_setters()):
+            return effect if first_word(text) == "DO" or _SETS.search(text) else Effect.NONE
         return effect
 
     def is_complete(self, settings: Settings) -> bool:
         """Whether a reading has all variables that are known now."""
         return self.variables <= settings.keys()
 
+    async def _read_catalog(self, run: Run) -> None:
+        if self.is_mysql:
+            self._add(name for row in (await run(_MYSQL_CATALOG)).rows for name in _scan(as_text(row[0]), True)[1])
+        else:
+            hidden = as_text((await run(_WITHOUT_HIDDEN)).rows[0][0])
+            self._add(as_text(row[0]) for row in (await run(f"SELECT * FROM ({hidden} {_POSTGRES_CATALOG}) found")).rows)
+            rows = [("", False)] if "pg_proc" in hidden else (await run(_POSTGRES_SETTERS)).rows
+            self.setters = {as_text(name): bool(is_local) for name, is_local in rows}
+        self._catalog_at = time.monotonic()
+
     async def read(self, run: Run) -> Settings:
         """The settings of a connection. In PostgreSQL this takes the snapshot of an open transaction."""
         if not self._knows_catalog():
-            texts = [as_text(row[0]) for row in (await run(_MYSQL_CATALOG if self.is_mysql else _POSTGRES_CATALOG)).rows]
-            self._add([name for text in texts for name in _scan(text, True)[1]] if self.is_mysql else texts)
-            rows = () if self.is_mysql else (await run(_POSTGRES_SETTERS)).rows
-            self.setters = {as_text(name): bool(is_local) for name, is_local in rows}
-            self._catalog_at = time.monotonic()
+            await self._read_catalog(run)
         names = sorted(self.variables)
         if not self.is_mysql:
-            return {as_text(name): as_text(value) for name, value in (await run(_POSTGRES_SETTINGS % ",".join(names))).rows}
+            rows = [[as_text(one) for one in row] for row in (await run(_POSTGRES_SETTINGS % ",".join(names))).rows]
+            self.from_client = {name: value for name, value, source in rows if source == "client"}
+            return {name: value for name, value, _ in rows}
         columns = [*_MYSQL_SETTINGS.values(), *(f"{name}, HEX({name}), COLLATION({name})" for name in names)]
         row = iter((await run(f"SELECT {', '.join(columns)}")).rows[0])
         found: Settings = {name: as_text(value) for name in _MYSQL_SETTINGS if (value := next(row)) is not None}
@@ -214,13 +253,17 @@ class Server:
 
     async def write(self, run: Run, settings: Settings, is_local: bool) -> None:
         """Only PostgreSQL has settings that end with the transaction. It refuses another `database`."""
-        # The role decides which schemas MySQL lets it use, and may lack the right to change a setting in PostgreSQL.
-        pairs = sorted(settings.items(), key=lambda pair: (pair[0] == "role") != self.is_mysql)
+        others = sorted(settings.keys() - {"role"})
         if self.is_mysql:
-            for name, value in pairs:
-                await run(_mysql_assignment(name, value))
-        elif calls := [f"set_config('{name}', {_postgres_literal(name, value)}, {is_local})" for name, value in pairs]:
-            await run(f"SELECT {', '.join(calls)}")
+            # The role decides which schemas it may use.
+            for name in (*settings.keys() & {"role"}, *others):
+                await run(_mysql_assignment(name, settings[name]))
+        elif settings:
+            role = _postgres_literal("role", settings["role"]) if "role" in settings else "role"
+            calls = [_STRONGER_ROLE % one for one in (role, "'none'") if others]
+            calls += (f"set_config('{name}', {_postgres_literal(name, settings[name])}, {is_local})" for name in others)
+            calls.append(f"set_config('role', {role}, {is_local or 'role' not in settings})")
+            await run(f"SELECT {', '.join(calls)} FROM (SELECT current_setting('role') AS role OFFSET 0) before")
 
 
 def _postgres_literal(name: str, value: str | None) -> str:

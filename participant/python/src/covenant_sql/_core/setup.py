@@ -26,6 +26,7 @@ from .current import Entry
 from .directory import Directory
 from .failures import Failures
 from .formats import Global
+from .sharing_rule import SharingRule
 from .sources import Source, source_of
 from .state import log
 from .timing import Timing
@@ -94,7 +95,7 @@ class Setup:
         self.sources = {name: _source(name, given, for_asyncio) for name, given in databases.items()}
         self.keys_in, self.call_timeout, self.for_asyncio = keys_in, call_timeout, for_asyncio
         self.directory, self.failures = Directory(self.calls.link), Failures(self.calls.link)
-        self.timing = Timing()
+        self.timing, self.sharing_rule = Timing(), SharingRule()
         self._releases: set[Future[None]] = set()
         self._closed = threading.Event()
         at_fork(self, lambda setup: setup._releases.clear())

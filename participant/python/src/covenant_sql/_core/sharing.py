@@ -1,7 +1,6 @@
 """Keeps the settings of the application's connections apart, while they share the one connection of a branch.
 
-Each has a `Seat`. When a statement comes from another seat than the last one did, the server is asked for its settings, and
-those that differ are put right. One seat that sets nothing causes no statement.
+docs/internals/tenants.md has the algorithm, which all libraries follow.
 """
 
 from __future__ import annotations
@@ -10,15 +9,18 @@ import re
 from collections import defaultdict
 from collections.abc import Container
 from dataclasses import dataclass, field, replace
+from enum import Enum
 from typing import Any
 
 from .branch import Branch
+from .deferred import DeferredChecks
 from .postgres import QUERIES
 from .scope import Scope
 from .settings import Effect, Server, Settings, add_variables, difference, set_by
-from .statements import first_word
+from .statements import first_word, is_repeatable
 
 _SAVEPOINT = re.compile(r"\s*(?:SAVEPOINT|(ROLLBACK)\s+(?:\w+\s+)?TO(?:\s+SAVEPOINT)?)\s+([^\s;]+)", re.IGNORECASE)
+_WRITES = ("INSERT", "UPDATE", "DELETE", "MERGE", "WITH", "CALL")
 
 
 @dataclass(eq=False)
@@ -29,6 +31,13 @@ class _Change:
     is_committed: bool
     values: Settings = field(default_factory=dict)
     text: str = ""
+
+
+class _Rollback(Enum):
+    """What has made the last reading stale."""
+
+    NAMED, OF_DRIVER = range(2)
+    """The driver's own savepoints have no name that could be followed."""
 
 
 class Seat:
@@ -42,8 +51,8 @@ class Seat:
         self.savepoints: dict[str, int] = {}
         self.has_called = False
         """It has run a function that may have changed a setting."""
-        self.is_held = False
-        """The application keeps its connection after a commit."""
+        self.turn = object()
+        """It stands for the transaction that the application takes it to be in."""
         self.is_reset_refused = False
         self.has_worked = False
         """It has run a statement that sets nothing, since its last `commit()` or `rollback()`."""
@@ -71,7 +80,7 @@ class Seat:
         kept = [one for one in self.changes if one.is_committed or (keep and not server.is_local(one.effect, one.text))]
         self.is_due |= len(kept) < len(self.changes) or self.origin is not self._later_origin
         self.origin = self._later_origin
-        self.changes, self.savepoints, self.has_worked = kept, {}, False
+        self.changes, self.savepoints, self.has_worked, self.turn = kept, {}, False, object()
         later: set[tuple[object, ...]] = set()
         for change in reversed(kept[:]):
             # A long block may set the same names any number of times.
@@ -90,30 +99,32 @@ def _merged(changes: list[_Change]) -> Settings:
 class Sharing:
     """The seats of one branch."""
 
-    def __init__(self, branch: Branch, server: Server, has_hooks: bool) -> None:
-        self._branch, self._server, self._has_hooks = branch, server, has_hooks
+    def __init__(self, branch: Branch, server: Server) -> None:
+        self._branch, self._server, self._checks = branch, server, DeferredChecks(branch, server)
         self.handle = Seat()
         """That of `tx.connection()` and `tx.session()`. What it sets holds for all."""
         self.current: Seat | None = None
+        self._turn: object = None
         self.base: Settings | None = None
         """The first reading."""
-        self.is_base_changed = False
-        """A function ran before it."""
-        self._first: Seat | None = None
-        self._first_call = ""
-        self.has_first_left = self.is_exposed = False
+        self.in_base: Seat | None = None
+        """A seat that still has its connection, and whose changes could not be kept out of that reading."""
+        self._actual: Settings = {}
+        self._pending: _Change | None = None
+        """The last statement's change, whose values have not been read."""
+        self._stale: _Rollback | None = None
         self.left = Seat()
         """What lasts on the connection that would have returned to the pool last."""
         self.spoiled: dict[Effect, set[str]] = defaultdict(set)
         """The settings that any seat has changed on the branch's connection."""
-        self.is_shared = self.is_varied = False
-        """Whether it has had a second seat, and whether any setting has changed."""
-        self._actual: Settings = {}
-        self._of_writer: Settings | None = None
-        """What `sit` has overwritten since the last write."""
-        self._pending: _Change | None = None
-        """The last statement's change, whose values have not been read."""
-        self._is_stale = self._has_handle_undone = False
+        self._local: dict[str, _Change] = {}
+        """The last local change of each setting, for the warning about one that a statement lacks."""
+        self.is_shared = False
+        """It has had a second seat."""
+
+    def is_varied(self) -> bool:
+        """Whether any setting has changed."""
+        return any(self.spoiled.values())
 
     def seat_from_pool(self, origin: Settings | None = None, hooked: Container[str] = ()) -> Seat:
         """A seat that gets what the last one has left, as the next user of a connection does, unless a hook has set it."""
@@ -123,14 +134,9 @@ class Sharing:
             seat.changes.append(replace(one, values=values) if hooked else one)
         return seat
 
-    def has_foreign_base(self) -> bool:
-        """Whether a function may have put something into the first reading that the pool's next user would not get."""
-        has_ended = self._server.is_local(Effect.HIDDEN, self._first_call) and not self.is_exposed
-        return self.is_base_changed and (has_ended or not self.has_first_left)
-
     def leave(self, seat: Seat) -> None:
         """Its connection would be back in the pool. Its last change may not have been read yet."""
-        self.left.changes, self.has_first_left = list(seat.changes), self.has_first_left or seat is self._first
+        self.left.changes, self.in_base = list(seat.changes), None if seat is self.in_base else self.in_base
 
     def _add_change(self, seat: Seat, effect: Effect, is_set_up: bool = False) -> _Change:
         # MySQL's rollback undoes no setting.
@@ -147,30 +153,35 @@ class Sharing:
         add_variables(self.base, now)
         changed, pending, self._pending = difference(self._actual, now), self._pending, None
         changed |= set_by(pending.text, now) if pending else {}
-        if self._has_handle_undone:
-            # The driver's own savepoints have no name that could be followed.
+        if self._stale is _Rollback.OF_DRIVER:
             chosen = changed if pending else self.handle.chosen()
             self._add_change(self.handle, Effect.HIDDEN).values = {name: changed[name] for name in changed if name in chosen}
-        elif changed and self.current and not self._is_stale:
+        elif changed and self.current and not self._stale:
             change = pending or self._add_change(self.current, Effect.HIDDEN)
-            change.values, self.is_varied = changed, True
+            change.values = changed
             self.spoiled[change.effect].update(changed)
+            if self._server.is_local(change.effect, change.text):
+                self._local |= dict.fromkeys(changed, change)
         elif pending and self.current and self.current.changes and self.current.changes[-1] is pending:
             self.current.changes.pop()
-        if self._is_stale and self.current:
+        if self._stale and self.current:
             self.current.is_due = True
             # The rollback may have undone a function's change that is older than the first reading.
             self.base |= {name: changed[name] for name in set(changed).difference(*self.spoiled.values())}
-        self._actual, self._is_stale, self._has_handle_undone = now, False, False
+        self._actual, self._stale = now, None
 
-    async def read_late(self) -> None:
-        """The first reading, when a second seat has come. Any statement of the first may have called a function."""
+    def _common(self) -> Settings:
+        assert self.base is not None
+        return self.base | self.handle.chosen()
+
+    def has_checks(self) -> bool:
+        """As `Lease.has_checks`."""
+        return self._checks.is_due()
+
+    async def before_commit(self) -> None:
+        """As `Lease.before_commit`."""
         await self.read()
-        self.is_base_changed |= bool(self._server.setters) and self.current not in (None, self.handle)
-
-    def at_commit(self) -> tuple[Server, Settings]:
-        """As `Lease.at_commit`."""
-        return self._server, self._of_writer or {}
+        await self._checks.before_commit(common := self._common(), difference(common, self._actual))
 
     def has_failed(self) -> bool:
         """Whether the transaction refuses all statements."""
@@ -180,68 +191,82 @@ class Sharing:
         assert self.base is not None
         if seat is self.handle and self.current:
             return self._actual | seat.chosen()
-        return self.base | self.handle.chosen() | difference(self.base, seat.origin or self.base) | seat.chosen()
+        return self._common() | difference(self.base, seat.origin or self.base) | seat.chosen()
 
     def is_ready_for(self, seat: Seat) -> bool:
         """Whether the connection is known to have the settings of a seat."""
-        return self.current is seat and not (seat.is_due or self._is_stale)
+        return self.current is seat and not (seat.is_due or self._stale)
 
-    async def sit(self, seat: Seat, must_read: bool = False) -> None:
-        """Gives the connection the settings of a seat."""
-        is_other = self.current is not seat and bool(self.current or seat.origin or seat.changes)
-        is_incomplete = self.base is not None and not self._server.is_complete(self._actual)
-        if must_read or is_other or is_incomplete or seat.is_due or self._is_stale:
+    def _must_read(self, seat: Seat, effect: Effect) -> bool:
+        if self.base is None:
+            return bool(effect or seat.origin)
+        return not (self.is_ready_for(seat) and self._server.is_complete(self._actual))
+
+    async def _sit(self, seat: Seat, effect: Effect, is_early: bool, must_read: bool) -> None:
+        """Gives the connection the settings of a seat. A writing takes the snapshot, so `is_early` puts that off."""
+        wrong: Settings = {}
+        await self._checks.catch_up()
+        if must_read or self._must_read(seat, effect):
             await self.read()
-            if wrong := difference(self._actual, self._wanted(seat)):
-                self.spoiled[Effect.LASTING if self._server.is_mysql else Effect.LOCAL].update(wrong)
-                await self._branch.write_settings(self._server, wrong)
-                if self._of_writer is not None:
-                    self._of_writer = {name: self._actual.get(name) for name in wrong} | self._of_writer
-                self._actual, self.is_varied = self._actual | wrong, True
-        self.is_shared |= is_other
-        self.current, self._first, seat.is_due = seat, self._first or seat, False
+            wrong = difference(self._actual, self._wanted(seat))
+        self.is_shared |= self.current is not seat and bool(self.current or seat.origin or seat.changes)
+        # Only the role decides whether a SET works.
+        self.current, seat.is_due = seat, bool(wrong) and is_early and "role" not in wrong
+        if seat is not self.handle or self._turn is None:
+            self._turn = seat.turn
+        if wrong or (effect and seat is not self.handle):
+            await self._checks.before_change(seat.turn, difference(self._common(), self._actual))
+        if wrong and not seat.is_due:
+            self.spoiled[Effect.LASTING if self._server.is_mysql else Effect.LOCAL].update(wrong)
+            await self._branch.write_settings(self._server, wrong)
+            self._checks.overwritten({name: self._actual.get(name) for name in wrong})
+            self._actual = self._actual | wrong
 
     async def before(self, text: str, seat: Seat | None = None, values: Any = None, is_set_up: bool = False) -> None:
         """Comes before a statement. `is_set_up` says that a listener sends it, which no child's abort would run again."""
-        seat, effect = seat or self.handle, self._server.learn(text, values)
+        seat, effect, word = seat or self.handle, self._server.learn(text, values), first_word(text)
         found = None if self._server.is_mysql else _SAVEPOINT.match(text)
-        is_handle = seat is self.handle
         # The handle has no connection of its own to be true to, so it goes on with the settings that it finds.
-        if is_handle and not (effect or seat.changes or (seat.origin and not self.current)):
+        if seat is self.handle and not (effect or seat.changes or (seat.origin and not self.current)):
             if not self.current:
                 return
             seat = self.current
-        if self._branch.can_ask() and not (self.current is seat and self._server.must_not_ask(text)):
-            if not self._branch.has_snapshot and first_word(text) in QUERIES:
+        is_early = not self._branch.has_snapshot and word == "SET" and is_repeatable(text.replace("%", ""))
+        is_skipped = (is_early and not effect) or (self.current is seat and self._server.must_not_ask(text))
+        if self._branch.can_ask() and not is_skipped:
+            if not self._branch.has_snapshot and word in QUERIES:
                 self._branch.expect(text)
             seat.has_called, seat.has_worked = seat.has_called or effect is Effect.HIDDEN, seat.has_worked or not effect
-            is_watched = self.base is not None or is_set_up or seat.is_held or (is_handle and self._has_hooks)
-            is_early = effect and self.base is None and await self._branch.is_locking_early()
-            if (
-                (is_early or (effect is Effect.HIDDEN and not is_watched))
-                and self.current in (None, seat)
-                and not seat.origin
-            ):
-                self.is_base_changed, self._first_call, effect = not is_handle, self._first_call or text, Effect.NONE
-            must_read = bool(effect and self.base is None) or bool(found and self.is_varied)
-            await self.sit(seat, must_read or not self._can_put_off(text, effect))
-            if not self._server.is_mysql and first_word(text) in ("INSERT", "UPDATE", "DELETE", "MERGE", "WITH", "CALL"):
-                self._of_writer = {}
+            if effect and self.base is None and not seat.origin and await self._branch.is_locking_early():
+                self.in_base, effect = None if seat is self.handle else seat, Effect.NONE
+            must_read = bool(found and self.is_varied()) or not self._can_put_off(word, effect)
+            await self._sit(seat, effect, is_early, must_read)
+            self._checks.ran(self._turn, word in _WRITES)
             if effect:
                 self._pending = self._pending or self._add_change(seat, effect, is_set_up)
                 self._pending.text += f"{text};"
+            elif self._local and word in QUERIES and self._branch.state.sharing_rule.warns_of_loss:
+                self._branch.state.sharing_rule.lost(self._branch.name, self._lost(seat))
         if found and not found[1]:
             seat.savepoints[found[2].lower()] = len(seat.changes)
         elif found:
-            del seat.changes[seat.savepoints.get(found[2].lower(), len(seat.changes)) :]
+            while len(seat.changes) > seat.savepoints.get(found[2].lower(), len(seat.changes)):
+                undone = seat.changes.pop()
+                self._local = {name: one for name, one in self._local.items() if one is not undone}
             self.undone()
 
-    def _can_put_off(self, text: str, effect: Effect) -> bool:
+    def _lost(self, seat: Seat) -> list[str]:
+        assert self.base is not None
+        own = seat.chosen() | self.handle.chosen()
+        kept = (name for name, one in self._local.items() if name not in own and _merged([one]))
+        return [name for name in kept if self._actual.get(name) == self.base.get(name) != self._local[name].values[name]]
+
+    def _can_put_off(self, word: str, effect: Effect) -> bool:
         """A reading would take the snapshot, before which the application may want to choose a level or lock a table."""
         if not (pending := self._pending):
             return True
         is_alike = not effect or (effect is pending.effect and not pending.is_committed)
-        return is_alike and not self._branch.has_snapshot and first_word(text) in ("SET", "SHOW", "LOCK")
+        return is_alike and not self._branch.has_snapshot and word in ("SET", "SHOW", "LOCK")
 
     def has_unread(self) -> bool:
         """Whether `read` should follow the statement that has just run."""
@@ -258,5 +283,6 @@ class Sharing:
         """Follows a rollback to a savepoint, which also undoes what other seats and `sit` have set."""
         if self._pending:
             self._pending.text = ""
-        if self.is_varied and not self._server.is_mysql:
-            self._is_stale, self._has_handle_undone = True, is_by_handle and self.current is self.handle
+        if self.is_varied() and not self._server.is_mysql:
+            self._stale = _Rollback.OF_DRIVER if is_by_handle and self.current is self.handle else _Rollback.NAMED
+            self._checks.undone()

@@ -10,11 +10,10 @@ from typing import Any
 
 from covenant_client.waiting import Waiter, block, in_thread
 
-from .._drivers import driver_of, is_a, settled
+from .._drivers import as_text, driver_of, is_a, settled
 from .._versions import check
 from ..errors import SetupError
 from .current import enclosing
-from .settings import Server, Settings
 from .state import State, log
 from .timing import Timing
 from .urls import connector
@@ -42,15 +41,22 @@ class Lease:
             raise SetupError("BAD_SOURCE", f"a database's connection is a {kind}; return one of {wanted}")
         self.raw, self.driver = raw, driver
 
+    def database(self) -> str:
+        """The database in MySQL that the connection was opened for, whichever it has selected since. It may be unknown."""
+        return as_text(getattr(self.raw, "db", None) or "")
+
     def opened(self, branch: Any) -> None:
         """The connection is in the transaction now, and has run no statement of the application."""
 
     async def before(self, query: object, values: object) -> None:
         """Comes before a statement that does not pass the framework which has lent the connection."""
 
-    def at_commit(self) -> tuple[Server, Settings] | None:
-        """The settings of the last write that the library has overwritten since. Deferred triggers need them again."""
-        return None
+    def has_checks(self) -> bool:
+        """Whether deferred triggers may need other settings than the connection has."""
+        return False
+
+    async def before_commit(self) -> None:
+        """Gives them those."""
 
     async def settle(self) -> None:
         """Comes before the library sets or ends a child's savepoint, or rolls back."""

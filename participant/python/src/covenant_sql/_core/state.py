@@ -17,6 +17,7 @@ from covenant_client.waiting import Waiter
 from ..errors import Aborted, Conflict, Deadlock, Error, Misuse, marked
 from .formats import Global
 from .scope import Scope
+from .sharing_rule import SharingRule
 
 COMMITTED, ROLLED_BACK, UNKNOWN, PREPARED = "committed", "rolled back", "unknown", "prepared"
 """How a transaction can end. A called service's part is `PREPARED`, and never learns more."""
@@ -72,6 +73,8 @@ class Member:
 
 class State:
     """Whether a transaction may still be used. Its branches and its calls share it."""
+
+    sharing_rule: SharingRule
 
     advice = ""
     """What `follow_threads` adds to a refusal that it may have caused."""

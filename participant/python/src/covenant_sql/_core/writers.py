@@ -10,16 +10,10 @@ from .notifications import ADVICE
 from .opening import Opening
 
 
-async def restore_writers(core: Opening, io: Waiter, branches: list[Branch]) -> None:
-    """Gives each branch what `Lease.at_commit` names, except for a role, which may lack the rights on the agent's tables."""
-    due = {one: found for one in branches if one.lease and (found := one.lease.at_commit()) and found[1] and one.can_ask()}
-
-    async def restore(branch: Branch) -> None:
-        server, settings = due[branch]
-        await branch.write_settings(server, {name: value for name, value in settings.items() if name != "role"})
-
-    if due:
-        await core.steps(io, list(due), restore)
+async def settle_checks(core: Opening, io: Waiter, branches: list[Branch]) -> None:
+    """Gives deferred triggers the settings of the statements that caused them."""
+    if due := {one: one.lease for one in branches if one.lease and one.lease.has_checks()}:
+        await core.steps(io, list(due), lambda branch: due[branch].before_commit())
 
 
 async def only_writer(core: Opening, io: Waiter, branches: list[Branch]) -> Branch | None:

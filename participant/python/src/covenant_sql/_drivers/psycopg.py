@@ -96,6 +96,10 @@ class Psycopg(PostgresDriver):
         message = said.message_primary or str(error)
         return Report(error.sqlstate or "", message, said.severity_nonlocalized or "", said.source_function or "")
 
+    def with_values(self, query: Any, values: Any) -> str:
+        kind = psycopg.AsyncClientCursor if self.is_async else psycopg.ClientCursor
+        return str(kind(self.raw).mogrify(query, values))
+
     def text_of(self, query: Any) -> str:
         if isinstance(query, Composable):
             return query.as_string(self.raw)

@@ -38,10 +38,12 @@ class Choices:
         if is_early:
             yield
             return
-        before = _read(wrapper)
+        before, lease = _read(wrapper), wrapper.branch.lease
+        _before_change(wrapper, before)
         yield
         after = difference(before, now := _read(wrapper)) | set_by(sql, now)
         is_local = wrapper.covenant_server.is_local(effect, sql)
+        lease.lost -= after.keys()
         # What a function has set for an unknown time must not be made to last.
         if after and (is_local or effect is Effect.LASTING):
             self.changes.append(_Change(wrapper, is_local, wrapper.branch.state.innermost, before, after))
@@ -61,12 +63,17 @@ class Choices:
         for change in self._since(0):
             if change.wrapper is wrapper and change.is_local:
                 wanted = {name: change.before.get(name) for name in change.after} | wanted
-                wrapper.branch.lease.of_writer |= change.after
                 change.after.clear()
             elif change.wrapper is wrapper:
                 wanted |= {name: value for name, value in change.after.items() if name in wanted}
+        if wrapper.branch:
+            wrapper.branch.lease.turn = object()
         if wanted:
+            _before_change(wrapper, now := _read(wrapper))
             _write(wrapper, wanted, is_local=True)
+            ended = {name: now.get(name) for name in wanted if now.get(name) != wanted[name]}
+            wrapper.branch.lease.checks.overwritten(ended)
+            wrapper.branch.lease.lost.update(ended)
 
     def rolled_back(self, count: int, by: Any) -> None:
         """Repeats what the rollback of one alias has undone for the others. `count` changes are older than its savepoint."""
@@ -86,7 +93,14 @@ def _read(wrapper: Any) -> Settings:
         return block(branch.read_settings(wrapper.covenant_server))
 
 
+def _before_change(wrapper: Any, now: Settings) -> None:
+    with wrapper.branch.used(wrapper.branch.state.root):
+        block(wrapper.branch.lease.checks.catch_up())
+        block(wrapper.branch.lease.checks.before_change(wrapper.branch.lease.turn, now))
+
+
 def _write(wrapper: Any, settings: Settings, is_local: bool) -> None:
     branch: Branch = wrapper.branch
+    wrapper.tenant_notes.undone()
     with branch.used(branch.state.root):
         block(branch.write_settings(wrapper.covenant_server, settings, is_local))

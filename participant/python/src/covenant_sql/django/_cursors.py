@@ -23,16 +23,17 @@ from covenant_client.waiting import BLOCKING, block
 from .._core.current import AFTER_ENTER, AROUND_OUTSIDE, Entry, enclosing
 from .._core.locked import may_lock_tables
 from .._core.mysql import MysqlBranch
+from .._core.postgres import QUERIES
 from .._core.settings import Effect
 from .._core.setup import Setup
 from .._core.state import log
-from .._core.statements import implicit_commit_in
+from .._core.statements import first_word, implicit_commit_in
 from .._patches import around
 from ..errors import Aborted, Misuse, SetupError, marked, reason_of
 from . import _caches
 from ._iterators import is_named, set_hold
 from ._leases import AliasSource, refuse_if_bound
-from ._outside import ABOUT_TENANTS, other_connections
+from ._outside import other_connections
 from ._settings import follow_test_runner, transaction_for_block
 from ._span import Span, django_errors, slot_here
 
@@ -112,8 +113,7 @@ def _statement(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **name
         wrapper.may_have_table_locks = True
     span, effect = _span_for(wrapper, sql), _effect_of(wrapper, sql, arguments[1] if len(arguments) > 1 else None)
     if not span:
-        with _as_original(wrapper, sql, effect):
-            return send(cursor, *arguments, **named)
+        return _as_original(wrapper, sql, effect, lambda: send(cursor, *arguments, **named))
     try:
         wrapper.validate_no_broken_transaction()
     except DjangoError:
@@ -141,13 +141,13 @@ def _effect_of(wrapper: Any, sql: object, values: object) -> Effect:
     text = sql.as_string(wrapper.connection) if hasattr(sql, "as_string") else sql
     effect: Effect = wrapper.covenant_server.learn(text, values) if isinstance(text, str) else Effect.HIDDEN
     # A backend repeats its own settings, on another connection and after a rollback.
-    if effect and not wrapper.is_making_cursor and (effect is Effect.HIDDEN or ABOUT_TENANTS.search(str(text))):
-        wrapper.effects.add(Effect.LASTING if wrapper.vendor == "mysql" else effect)
+    if effect and not wrapper.is_making_cursor:
+        wrapper.tenant_notes.add(str(text), effect)
     return effect
 
 
-def _as_original(wrapper: Any, sql: object, effect: Effect) -> AbstractContextManager[None]:
-    return stand_in.statement(sql, effect) if (stand_in := getattr(wrapper, "stand_in", None)) else nullcontext()
+def _as_original(wrapper: Any, sql: object, effect: Effect, send: Callable[[], Any]) -> Any:
+    return stand_in.run(sql, effect, send) if (stand_in := getattr(wrapper, "stand_in", None)) else send()
 
 
 def _in_span(span: Span, cursor: Any, sql: object, effect: Effect, send: Callable[[Any], Any]) -> Any:
@@ -165,8 +165,8 @@ def _in_span(span: Span, cursor: Any, sql: object, effect: Effect, send: Callabl
         set_hold(cursor, is_aside)
     if not is_aside:
         return _in_branch(span, cursor, sql, effect, send)
-    with _as_original(wrapper, sql, effect), wrapper.aside():
-        return send(cursor)
+    with wrapper.aside():
+        return _as_original(wrapper, sql, effect, lambda: send(cursor))
 
 
 def _in_branch(span: Span, cursor: Any, sql: object, effect: Effect, send: Callable[[Any], Any]) -> Any:
@@ -176,19 +176,32 @@ def _in_branch(span: Span, cursor: Any, sql: object, effect: Effect, send: Calla
         span.check_write(wrapper)
     with django_errors():
         joined = CursorWrapper(_Joined(cursor.cursor, span.join(wrapper), is_alone), wrapper)
-        is_watched = not wrapper.is_making_cursor and span.must_watch(wrapper, effect)
-        with (
-            _as_original(wrapper, sql, effect),
-            span.choices.watching(wrapper, str(sql), effect) if is_watched else nullcontext(),
-        ):
-            result = send(joined)
-    if is_write and wrapper.branch:
-        wrapper.branch.lease.of_writer.clear()
+
+        def watched() -> Any:
+            with _following_settings(span, wrapper, sql, effect):
+                return send(joined)
+
+        result = _as_original(wrapper, sql, effect, watched)
+    if branch := wrapper.branch:
+        branch.lease.checks.ran(branch.lease.turn, is_write)
+        branch.lease.turn = object() if is_alone else branch.lease.turn
     if is_write or _CALL.match(str(sql)):
         span.note_change(wrapper.alias)
     if is_alone and is_named(cursor):
         span.iterators.add(cursor)
     return result
+
+
+def _following_settings(span: Span, wrapper: Any, sql: object, effect: Effect) -> AbstractContextManager[None]:
+    branch, rule = wrapper.branch, span.core.state.sharing_rule
+    if wrapper.is_making_cursor or rule.is_shared:
+        return nullcontext()
+    if not effect and branch.lease.lost and first_word(str(sql)) in QUERIES:
+        rule.lost(branch.name, branch.lease.lost)
+    with branch.used(branch.state.root):
+        block(branch.lease.checks.catch_up())
+    wrapper.tenant_notes.before(branch, sql, effect)
+    return span.choices.watching(wrapper, str(sql), effect) if span.must_watch(wrapper, effect) else nullcontext()
 
 
 class _Joined:
@@ -200,7 +213,11 @@ class _Joined:
     def __getattr__(self, name: str) -> Callable[..., Any]:
         def send(sql: object, *arguments: Any) -> Any:
             branch, text = self._branch, "" if name == "callproc" else sql
-            with branch.statement(text, many=name == "executemany"), branch.alone(text) if self._is_alone else nullcontext():
+            values = next(iter(arguments), None)
+            with (
+                branch.statement(text, name == "executemany", values),
+                branch.alone(text) if self._is_alone else nullcontext(),
+            ):
                 return getattr(self._cursor, name)(sql, *arguments)
 
         return send

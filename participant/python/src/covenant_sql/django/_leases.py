@@ -11,8 +11,9 @@ from covenant_client.waiting import Waiter, block
 
 from .._core.branch import Branch
 from .._core.current import Entry, enclosing
+from .._core.deferred import DeferredChecks
 from .._core.locked import holds_table_locks
-from .._core.settings import Effect, Server, Settings
+from .._core.settings import is_variable
 from .._core.sources import Lease, Source
 from .._core.state import State
 from ..errors import Misuse
@@ -55,22 +56,37 @@ class AliasLease(Lease):
             wrapper.close_if_health_check_failed()
         wrapper.ensure_connection()
         super().__init__(wrapper.connection)
-        self.of_writer: Settings = {}
+        self.turn = object()
+        """It stands for the transaction that the application takes the alias to be in."""
+        self.lost: set[str] = set()
+        """The local settings that have ended with a block of the alias, and that nothing has set again."""
         self.wrapper, self.is_enclosed, self._before = wrapper, wrapper.is_in_test_case(), wrapper.branch
         # A `Covenant`'s own block is refused under table locks.
         if wrapper.may_have_table_locks and not self.is_enclosed and wrapper.slot.span and wrapper.slot.span.leader:
             with wrapper.aside():
                 self.has_table_locks = wrapper.may_have_table_locks = block(holds_table_locks(self.driver))
 
-    def at_commit(self) -> tuple[Server, Settings]:
-        return self.wrapper.covenant_server, self.of_writer
+    def database(self) -> str:
+        return super().database() or str(self.wrapper.settings_dict["NAME"] or "")
 
     def opened(self, branch: Branch) -> None:
-        self.wrapper.branch = branch
+        self.wrapper.branch = self._branch = branch
+        self.checks = DeferredChecks(branch, self.wrapper.covenant_server)
+
+    def undone(self, is_by_driver: bool = False) -> None:
+        self.checks.undone()
+        self.wrapper.tenant_notes.undone()
+
+    def has_checks(self) -> bool:
+        return self.checks.is_due()
+
+    async def before_commit(self) -> None:
+        now = await self._branch.read_settings(self.wrapper.covenant_server)
+        await self.checks.before_commit({name: "" for name in now if is_variable(name)}, now)
 
     async def give_back(self, is_clean: bool) -> None:
         self.wrapper.branch = self._before
-        self.wrapper.effects.discard(Effect.LOCAL)
+        self.wrapper.tenant_notes.transaction_ended()
         if is_clean:
             self.wrapper.watch_driver()
         else:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from typing import Any
@@ -14,18 +14,17 @@ from django.db import Error, connections
 
 from covenant_client.waiting import BLOCKING, block
 
-from .._core.settings import Effect, Server, Settings, difference, is_variable, other_settings, set_by
+from .._core.settings import Effect, Server, Settings, difference, other_settings, set_by
 from .._core.sources import Lease
 from .._drivers import Answer, PostgresDriver, Status
 from ._caches import without_levels
+from ._notes import about_tenants
 from ._span import other_slot, slot_here
 
-ABOUT_TENANTS = re.compile(
-    r"search_path|schema|role|authorization|time.?zone|set_config|database|\bUSE\b|@|[a-z]\.[a-z]", re.I
-)
-"""It finds the settings that `outside()` takes along, in a name or a statement."""
 _MARK = "covenant.inherited"
 """It ends together with the local settings, at the end of the transaction or at a rollback to a savepoint."""
+_NEEDS_NO_TRANSACTION = ("25001", "2D000")
+"""The errors of a statement such as VACUUM, and of a procedure that commits."""
 _BEFORE_SNAPSHOT = re.compile(
     r"\s*(?:SET\s+(?:TRANSACTION|LOCAL\s+\w+_timeout)|BEGIN|START|COMMIT|ROLLBACK)\b", re.IGNORECASE
 )
@@ -36,7 +35,7 @@ def other_connections() -> Iterator[None]:
     """Gives the aliases new connections for a block, if their own are in a transaction."""
     slot = slot_here()
     # Another connection would not see the test's rows, and its own would outlive the test.
-    if not settings.configured or slot.is_in_test_case() or not slot.active():
+    if not settings.configured or slot.is_in_test_case() or not (span := slot.active()):
         yield
         return
     own = [wrapper for wrapper in connections.all(initialized_only=True) if wrapper in slot.wrappers]
@@ -45,7 +44,7 @@ def other_connections() -> Iterator[None]:
     with ExitStack() as ending, other_slot() as inner:
         try:
             for wrapper in own:
-                if wrapper.alias in connections.settings:
+                if wrapper.alias in connections.settings and not span.core.state.sharing_rule.is_shared:
                     StandIn.make(wrapper)
             with without_levels():
                 yield
@@ -123,22 +122,23 @@ class StandIn:
 
     def _wanted(self) -> tuple[Settings, bool] | None:
         """The original's settings, if it has changed any, and whether they may be local."""
-        original = self._original
-        if not (original.connection and original.effects):
+        original, notes = self._original, self._original.tenant_notes
+        if not (original.connection and notes.effects):
             return original.stand_in._wanted() if original.stand_in else None
-        if _status(original) in (Status.FAILED, Status.BUSY, Status.CLOSED):
-            if original.effects == {Effect.HIDDEN}:
-                return None
+        is_local = notes.effects != {Effect.LASTING}
+        if _status(original) not in (Status.FAILED, Status.BUSY, Status.CLOSED):
+            return self._read(original), is_local
+        if notes.unread - {Effect.HIDDEN}:
             way_out = "use outside() after the failed block has ended"
-            raise other_settings(original.covenant_name, "that is in a failed transaction, or busy", way_out)
-        return self._read(original), original.effects != {Effect.LASTING}
+            raise other_settings(original.covenant_name, "that has failed or is busy since they were changed", way_out)
+        return (notes.known, is_local) if notes.known else None
 
     def _read(self, wrapper: Any) -> Settings:
         if branch := wrapper.branch:
             found = block(branch.take_step(BLOCKING, lambda one: one.read_settings(self._server)))
         else:
             found = block(self._server.read(_run(wrapper)))
-        return {name: value for name, value in found.items() if ABOUT_TENANTS.search(name) or is_variable(name)}
+        return about_tenants(found)
 
     def connected(self) -> None:
         """Gives the new connection the settings of the original."""
@@ -153,9 +153,43 @@ class StandIn:
                 self._undoing = difference(wanted, own)
                 block(self._server.write(_run(self._wrapper), difference(own, wanted), is_local=False))
 
+    def run(self, sql: object, effect: Effect, send: Callable[[], Any]) -> Any:
+        """Sends a statement, after the alias has joined if it is in a block."""
+        wrapper = self._wrapper
+        gets_transaction = self._local and _status(wrapper) is Status.IDLE
+        try:
+            with self._with_local_settings(sql, effect):
+                return send()
+        except Error as error:
+            driver = Lease(wrapper.connection).driver if gets_transaction and wrapper.connection else None
+            if not (
+                isinstance(driver, PostgresDriver) and driver.report(error.__cause__ or error).state in _NEEDS_NO_TRANSACTION
+            ):
+                raise
+        with self._with_lasting_settings():
+            return send()
+
     @contextmanager
-    def statement(self, sql: object, effect: Effect) -> Iterator[None]:
-        """Surrounds a statement, after the alias has joined if it is in a block."""
+    def _with_lasting_settings(self) -> Iterator[None]:
+        wrapper, run = self._wrapper, _run(self._wrapper)
+        # A pooler tells the driver another process than the server's.
+        is_direct = block(run("SELECT pg_backend_pid()")).rows[0][0] == wrapper.connection.info.backend_pid
+        if not is_direct and self._local.keys() & {"search_path", "role"}:
+            why = "it can run in no transaction, and behind a pooler a lasting setting would reach other clients"
+            raise other_settings(self._original.covenant_name, why, "run it after the block")
+        own = self._read(wrapper)
+        wanted = self._local if is_direct else {}
+        block(self._server.write(run, wanted, is_local=False))
+        try:
+            yield
+        finally:
+            try:
+                block(self._server.write(run, {name: own.get(name) for name in wanted}, is_local=False))
+            except Error:
+                Lease(wrapper.connection).driver.discard()
+
+    @contextmanager
+    def _with_local_settings(self, sql: object, effect: Effect) -> Iterator[None]:
         wrapper, text = self._wrapper, sql if isinstance(sql, str) else ""
         if effect is Effect.LASTING:
             self._local = {name: value for name, value in self._local.items() if name not in set_by(text, self._local)}
@@ -180,7 +214,7 @@ class StandIn:
         """A COPY or a stream outlasts its call, so only a block can give it local settings."""
         if self._local and not self._wrapper.branch:
             raise other_settings(self._original.covenant_name, "they are local", "put it in an atomic block")
-        with self.statement("", Effect.NONE):
+        with self._with_local_settings("", Effect.NONE):
             pass
 
     def end(self) -> None:

@@ -27,7 +27,7 @@ NAME = "COVENANT_NAME"
 _FIRST = "covenant_first"
 """The key under which the settings of an alias keep the alias and its NAME, because a test runner changes that."""
 _LIMITS = ("TIMEOUT", "LOCK_TIMEOUT")
-_ARGUMENTS = ("CREDENTIALS", "CALL_TIMEOUT", "FOLLOW_THREADS")
+_ARGUMENTS = ("CREDENTIALS", "CALL_TIMEOUT", "FOLLOW_THREADS", "CONNECTION_SETTINGS")
 _OPTIONS = ("COORDINATOR", "KEYS_IN", *_ARGUMENTS, *_LIMITS, SHARED)
 _recorded = Recorded()
 

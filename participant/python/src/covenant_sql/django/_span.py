@@ -458,6 +458,9 @@ class Span(Member):
                 self.iterators.fetch(savepoint.iterators)
                 _send(self.branches(), "ROLLBACK TO SAVEPOINT", savepoint)
                 self._tell_backends("savepoint_rollback", sid, but=by)
+                for branch in self.branches():
+                    if isinstance(branch.lease, AliasLease):
+                        branch.lease.undone()
                 self.choices.rolled_back(savepoint.choices, by)
         self._changes = dict(savepoint.changes)
         # Without an owner, it is that of a block which asked for none.

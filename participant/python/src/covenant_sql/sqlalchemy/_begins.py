@@ -27,7 +27,7 @@ class Begins:
         """The application takes the session's transaction to have ended."""
         root = self._session.get_transaction()
         for connection, transaction, is_own, is_from_pool in set(root._connections.values()) if root else ():
-            if isinstance(router := vars(connection)["_dbapi_connection"], Router):
+            if isinstance(router := vars(connection)["_dbapi_connection"], Router) and not router.seating.shares_all():
                 self._due[connection] = router
                 if is_own and isinstance(transaction, RootTransaction):
                     router.seating.end(keep)

@@ -34,7 +34,8 @@ from ._direct import Direct
 from ._engines import GIVEN, can_wait_here, current_core, name_in, scope_in, wait
 from ._errors import as_driver_error, began_earlier, fail_discarded, in_other_block
 from ._lent import Lent
-from ._seats import Seating, has_room
+from ._pool_hooks import has_room
+from ._seats import Seating
 from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, Query, Trace, trace_of
 
 _ONLY_LOOKED_AT = frozenset(
@@ -104,6 +105,8 @@ class Router:
         """Where it has changed a branch since its last `commit()`."""
         self._writes = 0
         self._savepoints: dict[str, tuple[str, Core, Scope, int, set[Scope]]] = {}
+        self._notes: dict[str, dict[Any, Any]] = {}
+        """Its `info` and `record_info`, if it could get no connection for them."""
         self._options: dict[str, Any] = {}
         self._settings: list[Callable[[], None]] = []
         self._joins = bool(user or self._given.manager)
@@ -119,7 +122,7 @@ class Router:
         elif self.seating.is_hooked() and not (user and user.is_explicit) and (core := current_core(self.dialect)):
             # The pool's listeners may choose another tenant by the time of the first statement.
             if branch := core.branches.get(name_in(core, self.dialect)):
-                self.seating.origin = self.seating.ask_pool(branch)
+                self.seating.origin = self.seating.ask_hooks(branch)
             elif has_room(engine):
                 self._checked_out()
 
@@ -165,6 +168,10 @@ class Router:
         """Its isolation level."""
         level = self._options.get("isolation_level") or self.dialect.default_isolation_level
         return str(level).replace("_", " ").upper()
+
+    def database(self) -> str:
+        """That of its URL."""
+        return self._engine.url.database or ""
 
     def is_autocommit(self) -> bool:
         """Whether the application has asked that each statement commit by itself."""
@@ -367,7 +374,7 @@ class Router:
 
     def is_set_up(self) -> bool:
         """Whether the connection that it has lent may have settings that another user of the pool would not get."""
-        return not self._is_closed and (self.seating.is_set_up or not self._user)
+        return not self._is_closed and self.seating.may_differ(is_held=not self._user)
 
     def sharing_for(self, branch: Branch) -> Sharing | None:
         """As `Seating.sharing_for`."""
@@ -388,7 +395,7 @@ class Router:
             if can_wait_here(branch.is_async):
                 with self._lent().in_turn(), branch.used(scope_in(branch.state)):
                     self.sit(branch, "", None)
-            elif (seats := self._lent().seats) and seats.is_varied:
+            elif (seats := self._lent().seats) and seats.is_varied():
                 raise branch.state.fail(other_settings(branch.name, "another has run since get_raw_connection()"))
 
     def take_back(self, lease: Lent, is_clean: bool) -> None:
@@ -474,10 +481,17 @@ class Router:
             return getattr(self._own if self._is_closed else self._exposed(), name)
         # Listeners note in `info` what they have set on a connection.
         is_noted = name in ("info", "record_info")
-        self.seating.is_set_up |= is_noted
+        self.seating.is_set_up |= is_noted and self.seating.may_differ(is_held=True)
+        if is_noted and (self._notes or self._needs_no_connection()):
+            return self._notes.setdefault(name, {})
         is_own = self._is_configuring or (is_noted and self._own is not None)
         lease = self._branch.lease if self._branch and not is_own else None
         return getattr(lease.pooled if isinstance(lease, Lent) else self._checked_out(), name)
+
+    def _needs_no_connection(self) -> bool:
+        """Whether it would wait in a full pool, although its statements will run on a branch that is open."""
+        core = current_core(self.dialect) if self._own is None and not self._branch else None
+        return bool(core and name_in(core, self.dialect) in core.branches and not has_room(self._engine))
 
     @property
     def is_valid(self) -> bool:

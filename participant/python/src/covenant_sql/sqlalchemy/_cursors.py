@@ -105,7 +105,7 @@ class Cursor:
         if is_mysql and self._router.is_in_sessions_own() and implicit_commit_in(statement):
             pooled, branch = self._router.route("SELECT")
             if isinstance(branch, MysqlBranch):
-                with branch.trying(), _in_branch(self._router, branch, statement, values, method == "executemany"):
+                with branch.trying(), _in_branch(self._router, branch, statement, values, method):
                     result = getattr(real := self._on(pooled), method)(*arguments, **named)
                     self._router.note(Trace.WRITES, branch)
                     return self if result is real else result
@@ -115,7 +115,7 @@ class Cursor:
             pooled.info[MAY_HAVE_TABLE_LOCKS] = True
         if not branch:
             self._router.seating.learn(statement, values)
-        with _in_branch(self._router, branch, statement, values, method == "executemany") if branch else nullcontext():
+        with _in_branch(self._router, branch, statement, values, method) if branch else nullcontext():
             self._router.note(trace_of(statement), branch)
             result = getattr(real, method)(*arguments, **named)
             if branch:
@@ -181,14 +181,15 @@ def _learn(branch: Branch, error: BaseException, is_batch: bool) -> None:
 
 
 @contextmanager
-def _in_branch(router: Routing, branch: Branch, statement: object, values: object, is_batch: bool) -> Iterator[None]:
+def _in_branch(router: Routing, branch: Branch, statement: object, values: object, method: str) -> Iterator[None]:
+    is_batch, is_call = method == "executemany", method == "callproc"
     branch.state.check()
     assert isinstance(branch.lease, Lent)
     with branch.lease.in_turn():
         try:
             with branch.used(scope_in(branch.state)):
-                sharing = router.sit(branch, statement, values)
-                wait(branch.is_async, lambda _: branch.before(statement))
+                sharing = router.sit(branch, "CALL" if is_call else statement, values)
+                wait(branch.is_async, lambda _: branch.before(statement, values))
                 try:
                     yield
                 except BaseException as error:

@@ -11,16 +11,19 @@ from typing import Any, Protocol
 from sqlalchemy.util import greenlet_spawn
 
 from .._core.branch import Branch
-from .._core.settings import Server, Settings
+from .._core.settings import Settings
 from .._core.sharing import Sharing
 from .._core.sources import Lease
 from ._engines import wait
+from ._pool_hooks import Rehearsal
 
 
 class Lender(Protocol):
     """What a lease asks the owner of its connection. `Router` explains the methods."""
 
     def level(self) -> str: ...
+
+    def database(self) -> str: ...
 
     def is_set_up(self) -> bool: ...
 
@@ -33,6 +36,7 @@ class Lent(Lease):
     """A router's connection, for the time of one branch."""
 
     seats: Sharing | None = None
+    rehearsal: Rehearsal | None = None
     spare: Any = None
     """A copy of the pool, for its listeners to run in while the pool itself is full."""
     usual: Settings | None = None
@@ -50,6 +54,9 @@ class Lent(Lease):
         self._savepoints += 1
         return f"covenant_session_{self._savepoints}"
 
+    def database(self) -> str:
+        return super().database() or self.lender.database()
+
     def opened(self, branch: Branch) -> None:
         self.seats = self.lender.sharing_for(branch)
 
@@ -57,8 +64,12 @@ class Lent(Lease):
         if self.seats:
             await self.seats.before(self.driver.text_of(query), values=values)
 
-    def at_commit(self) -> tuple[Server, Settings] | None:
-        return self.seats.at_commit() if self.seats else None
+    def has_checks(self) -> bool:
+        return bool(self.seats and self.seats.has_checks())
+
+    async def before_commit(self) -> None:
+        if self.seats:
+            await self.seats.before_commit()
 
     async def settle(self) -> None:
         if self.seats:

@@ -8,7 +8,6 @@ from contextvars import ContextVar
 from typing import Any
 
 from sqlalchemy.engine import Engine
-from sqlalchemy.pool import NullPool, QueuePool
 
 from .._core.branch import Branch
 from .._core.settings import Effect, Settings, add_variables
@@ -16,26 +15,12 @@ from .._core.sharing import Seat, Sharing
 from .._core.sources import Lease
 from .._core.state import COMMITTED
 from .._drivers import PostgresDriver, Status
-from ._engines import GIVEN, wait
+from ._engines import GIVEN, scope_in, wait
 from ._lent import Lent
+from ._pool_hooks import Rehearsal, has_connect_hooks, has_hooks, has_idle, has_room
 
 BEGINNING: ContextVar[bool] = ContextVar("covenant_beginning", default=False)
 """SQLAlchemy is running the listeners for the begin of a session's transaction."""
-
-
-def has_hooks(engine: Engine) -> bool:
-    """Whether the application's code runs at each checkout, and so may choose a tenant there."""
-    functions: list[object] = [*(pool := engine.pool).dispatch.checkout]
-    if isinstance(pool, NullPool):
-        functions += [*pool.dispatch.connect, *engine.dialect.dispatch.do_connect, pool._creator]
-    return any(not str(getattr(one, "__module__", "")).startswith(("sqlalchemy.", "opentelemetry.")) for one in functions)
-
-
-def has_room(engine: Engine) -> bool:
-    """Whether the pool would give a further connection at once."""
-    if isinstance(pool := engine.pool, QueuePool):
-        return pool.checkedin() > 0 or not 0 <= pool._max_overflow <= pool.overflow()
-    return isinstance(pool, NullPool)
 
 
 class Seating:
@@ -59,6 +44,16 @@ class Seating:
         """As `has_hooks`, for a database that has settings."""
         return bool(self._server) and has_hooks(self._engine)
 
+    def may_differ(self, is_held: bool) -> bool:
+        """Whether its own connection may differ from the pool's others. The application may do anything with a held one."""
+        if self.is_set_up or not (is_held and self._server):
+            return self.is_set_up
+        return self._server.has_seen_setter or self.is_hooked() or has_connect_hooks(self._engine)
+
+    def shares_all(self) -> bool:
+        """Whether the application has chosen that all connections of its block have the same settings."""
+        return bool(self._branch and self._branch.state.sharing_rule.is_shared)
+
     def learn(self, statement: object, values: object) -> None:
         """Comes before a statement that has no seat."""
         if self._server and (not isinstance(statement, str) or self._server.learn(statement, values)):
@@ -79,7 +74,21 @@ class Seating:
         with self._running(pooled) as run:
             return wait(self._engine.dialect.is_async, lambda _: server.read(run))
 
-    def ask_pool(self, branch: Branch) -> Settings:
+    def ask_hooks(self, branch: Branch) -> Settings | None:
+        """As `_ask_pool`. Hooks that set nothing need no further connection, which the server might refuse."""
+        lease = branch.lease
+        if not (isinstance(lease, Lent) and (sharing := lease.seats) and self._server):
+            return None
+        if not has_idle(self._engine):
+            if sharing.base is None and branch.can_ask() and not branch.driver.is_busy():
+                with lease.in_turn(), branch.used(scope_in(branch.state)):
+                    wait(branch.is_async, lambda _: sharing.read())
+            lease.rehearsal = lease.rehearsal or Rehearsal(self._engine, self._server, lease.pooled)
+            if (base := sharing.base) and not self._changed_in(base) and lease.rehearsal.sets_nothing():
+                return dict(base)
+        return self._ask_pool(branch)
+
+    def _ask_pool(self, branch: Branch) -> Settings:
         """The settings that a checkout gives now. It waits for no connection, because blocks like this one may have all."""
         pool, lease = self._engine.pool, branch.lease
         if isinstance(lease, Lent) and not has_room(self._engine):
@@ -88,11 +97,12 @@ class Seating:
             return self._read(pooled)
 
     def _changed_in(self, settings: Settings) -> set[str]:
-        usual = {"database": self._engine.url.database, "role": self._engine.url.username}
+        assert self._server
+        usual = self._server.from_client | {"database": self._engine.url.database, "role": self._engine.url.username}
         return {name for name, value in settings.items() if value and value != usual.get(name)}
 
-    def _hooked_seat(self, sharing: Sharing, origin: Settings) -> Seat:
-        return sharing.seat_from_pool(origin, self._changed_in(origin))
+    def _hooked_seat(self, sharing: Sharing, origin: Settings | None) -> Seat:
+        return sharing.seat_from_pool(origin, self._changed_in(origin or {}))
 
     def carry(self, pooled: Any) -> None:
         """Comes before the library ends a transaction that the application takes to go on."""
@@ -103,9 +113,9 @@ class Seating:
 
     def sharing_for(self, branch: Branch) -> Sharing | None:
         """For a branch that has been opened on its connection."""
-        if not self._server:
+        if not self._server or branch.state.sharing_rule.is_shared:
             return None
-        sharing = Sharing(branch, self._server, self.is_hooked())
+        sharing = Sharing(branch, self._server)
         sharing.handle.origin = self.carried
         return sharing
 
@@ -120,15 +130,14 @@ class Seating:
             return
         if is_first or (is_alone and own is None):
             carried = carried or sharing.handle.origin
-        elif own is not None and (is_held or self.is_set_up or self.is_hooked()):
+        elif own is not None and (self.may_differ(is_held) or self.is_hooked()):
             origin = origin or self._read(own)
         elif self.is_hooked():
-            self._seat = self._hooked_seat(sharing, origin or self.ask_pool(branch))
+            self._seat = self._hooked_seat(sharing, origin or self.ask_hooks(branch))
             return
         if origin or carried or not is_alone:
             self._is_new = not (origin or carried or is_first)
             self._seat = sharing.seat_from_pool() if self._is_new else Seat(origin, carried)
-            self._seat.is_held = is_held
 
     def join_as_handle(self, branch: Branch) -> None:
         """As `join`, for `tx.session()`."""
@@ -144,7 +153,7 @@ class Seating:
             seat.begin_with(self._usual(branch, sharing))
             self._is_new = False
         if seat.origin and not (self._is_lender or seat is sharing.handle or self._server.is_complete(seat.origin)):
-            add_variables(seat.origin, self.ask_pool(branch) if own is None else self._read(own))
+            add_variables(seat.origin, (self.ask_hooks(branch) or {}) if own is None else self._read(own))
         is_set_up = BEGINNING.get() or bool(self._engine.dispatch.begin and not seat.has_worked)
         wait(branch.is_async, lambda _: sharing.before(text, seat, values, is_set_up))
         return sharing
@@ -160,11 +169,13 @@ class Seating:
         """What any connection of the pool has, if the branch's may differ from that."""
         lease = branch.lease
         assert isinstance(lease, Lent)
-        if sharing.base is None and (sharing.current or sharing.is_base_changed or lease.lender.is_set_up()):
-            wait(branch.is_async, lambda _: sharing.read_late())
-        if not ((sharing.has_foreign_base() or lease.lender.is_set_up()) and self._changed_in(sharing.base or {})):
+        if not (sharing.in_base or lease.lender.is_set_up()):
             return None
-        lease.usual = lease.usual or self.ask_pool(branch)
+        if sharing.base is None:
+            wait(branch.is_async, lambda _: sharing.read())
+        if not self._changed_in(sharing.base or {}):
+            return None
+        lease.usual = lease.usual or self._ask_pool(branch)
         return lease.usual
 
     def _open(self) -> tuple[Sharing, Seat] | None:
@@ -181,8 +192,7 @@ class Seating:
     def expose(self) -> None:
         """The application has got the driver's connection, whose statements nobody sees."""
         if found := self._open():
-            found[0].is_exposed = True
-            found[0].is_base_changed |= found[0].base is None
+            found[0].in_base = found[0].in_base or (found[1] if found[0].base is None else None)
         else:
             self.is_set_up = True
 
@@ -203,7 +213,7 @@ class Seating:
         if (found := self._open()) and self._branch and (self.is_hooked() or found[1].has_called):
             sharing, self._is_new, self._is_lender = found[0], not self.is_hooked(), False
             self._seat = (
-                sharing.seat_from_pool() if self._is_new else self._hooked_seat(sharing, self.ask_pool(self._branch))
+                sharing.seat_from_pool() if self._is_new else self._hooked_seat(sharing, self.ask_hooks(self._branch))
             )
 
     def give_back(self, own: Any, lent: Lent | None = None, is_closed: bool = False) -> None:
@@ -217,7 +227,7 @@ class Seating:
         is_postgres = bool(lent and isinstance(lent.driver, PostgresDriver))
         if sharing and sharing.base and (sharing.is_shared or (is_postgres and sharing.current is not sharing.handle)):
             names = sharing.spoiled[Effect.LASTING]
-            if seat and not (is_closed or sharing.is_base_changed):
+            if seat and not (is_closed or sharing.in_base):
                 names = names | (sharing.spoiled[Effect.HIDDEN] - seat.hidden())
             first = {name: sharing.base.get(name) for name in names}
             owed = first | owed | (sharing.left.lasting() if is_closed and not is_refused else {})
