@@ -21,6 +21,7 @@ type innerTx struct {
 	database   string
 	savepoint  string
 	isReadOnly bool
+	turn       turn
 
 	// These belong to the holder of the branch's turn.
 	hasStatements, hasWritten, coversOthers bool

@@ -128,7 +128,7 @@ func (b *branch) open(ctx context.Context, children int, u use) *Error {
 			}
 			return noConnection(b.name, err)
 		}
-		b.told, b.sharing = b.due(), sharing{first: b.pool.hookKeys.frozen(u.taken)}
+		b.told, b.sharing = b.due(), sharing{first: b.pool.hookKeys.frozen(u.taken), early: []pgStatement{}, outsideTx: new(turn)}
 		err := b.session.open(ctx, t.limits())
 		for depth := 1; err == nil && depth <= children; depth++ {
 			err = b.savepoint(ctx, savepointAt(depth))
@@ -163,11 +163,11 @@ func (b *branch) savepoint(ctx context.Context, name string) *Error {
 
 func (b *branch) endSavepoint(ctx context.Context, name string, undo bool) *Error {
 	defer delete(b.sharing.marks, name)
-	b.sharing.isPastBegin = true
+	b.sharing.early = nil
 	if err := b.session.endSavepoint(ctx, name, undo); err != nil || !undo {
 		return err
 	}
-	b.undoSettings(name)
+	b.undone(name)
 	return b.afterRollbackTo(ctx)
 }
 

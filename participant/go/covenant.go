@@ -52,7 +52,21 @@ type Config struct {
 	Logger *slog.Logger
 	// ProfilerLabels is [LabelsOn] or [LabelsOff]. By default labels are off if all pools are strict, and otherwise on.
 	ProfilerLabels Labels
+	// ConnectionSettings defaults to [SettingsSeparate], with one warning if a statement lacks a local setting of its block.
+	ConnectionSettings Settings
 }
+
+// Settings says whether the connections of a block keep their own schema, role and variables.
+type Settings int
+
+const (
+	// SettingsSeparate gives each statement the settings of its own Tx, Conn or context.
+	SettingsSeparate Settings = iota + 1
+	// SettingsStrict also refuses a commit whose deferred triggers cannot get the settings of their statements.
+	SettingsStrict
+	// SettingsShared makes a block one session, so that what any statement sets holds for all that follow.
+	SettingsShared
+)
 
 // A Covenant runs transactions over the application's own databases. Make one for the process; goroutines may share it.
 type Covenant struct {
@@ -63,6 +77,7 @@ type Covenant struct {
 	keysIn    string
 	// labels is zero if they are off only by default.
 	labels      Labels
+	sharingRule Settings
 	callTimeout time.Duration
 	log         *slog.Logger
 	releases    chan struct{}
@@ -95,6 +110,9 @@ func New(config Config) (*Covenant, error) {
 	if config.KeysIn != "" && !slices.Contains(names, config.KeysIn) {
 		return nil, newError(ErrSetup, "BAD_ARGUMENT", "KeysIn is %q; give one of %s", config.KeysIn, strings.Join(names, ", "))
 	}
+	if config.ConnectionSettings < 0 || config.ConnectionSettings > SettingsShared {
+		return nil, newError(ErrSetup, "BAD_ARGUMENT", "ConnectionSettings is %d; give SettingsSeparate, SettingsStrict or SettingsShared", config.ConnectionSettings)
+	}
 	pools := slices.Collect(maps.Values(config.Databases))
 	labels, refusal := config.ProfilerLabels.with(pools)
 	if refusal != nil {
@@ -115,6 +133,7 @@ func New(config Config) (*Covenant, error) {
 		names:       names,
 		keysIn:      config.KeysIn,
 		labels:      labels,
+		sharingRule: config.ConnectionSettings,
 		callTimeout: timeout,
 		log:         cmp.Or(config.Logger, slog.Default()),
 		releases:    make(chan struct{}, maxReleases),

@@ -2,21 +2,35 @@ package covenant
 
 import (
 	"context"
+	"database/sql"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 // This file finds out whether a pool's hooks would set a connection up differently for another context, and how.
 
-const maxHookKeys = 64
+const (
+	maxHookKeys = 64
+
+	pgIsPlain = `SELECT (current_user = session_user AND NOT EXISTS (SELECT FROM unnest($1::text[]) name WHERE current_setting(name, true) <> '')
+AND NOT EXISTS (SELECT FROM pg_settings WHERE source = 'session' AND name !~ '^(transaction_|` + notCompared + `)'))::text`
+	myIsPlain = `SELECT IF(@@session.time_zone = @@global.time_zone AND IFNULL(CURRENT_ROLE(), 'NONE') = 'NONE' AND EXISTS (SELECT 1
+FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = 'covenant_identity') AND COALESCE(`
+)
 
 // hookKeys are the keys whose values a pool has asked for while it handed out a connection.
 type hookKeys struct {
 	mu   sync.Mutex
 	keys []any
+	// further counts the connections that may be open beyond the limit of a pool of database/sql.
+	further, limit int
+	// haveChosen says that the hooks were seen to give two contexts different settings.
+	haveChosen atomic.Bool
 }
 
 // A poolContext has the values of the context with which the application would have taken its connection.
@@ -79,6 +93,47 @@ func isBookkeeping(value any) bool {
 	return mentions(kind, "span") || mentions(kind, "logger") || mentions(kind, "logrus.")
 }
 
+// makeRoom lets a full pool open one more connection, until the result is called.
+func (h *hookKeys) makeRoom(pool *sql.DB) func() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	now := pool.Stats()
+	if now.MaxOpenConnections == 0 || now.InUse < now.MaxOpenConnections {
+		return func() {}
+	}
+	if h.further == 0 {
+		h.limit = now.MaxOpenConnections
+	}
+	h.further++
+	pool.SetMaxOpenConns(h.limit + h.further)
+	return func() {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.further--
+		pool.SetMaxOpenConns(h.limit + h.further)
+	}
+}
+
+// hooksSetNothing is for a server that refuses a further connection. The hooks must have had a value for each key that they
+// read, and must have set nothing with it on the branch's connection.
+func (b *branch) hooksSetNothing(ctx context.Context, taken context.Context) bool {
+	keys, first := b.pool.hookKeys, b.sharing.first
+	isNew := func(key any) bool {
+		return first.Value(key) == nil && taken.Value(key) != nil && !isBookkeeping(taken.Value(key))
+	}
+	if keys.haveChosen.Load() || slices.ContainsFunc(keys.all(), isNew) || b.pool.readCatalog(ctx, b.lease) != nil {
+		return false
+	}
+	var isPlain string
+	var err error
+	if variables := b.pool.variables.add(); b.pool.isMySQL {
+		err = b.lease.sql.QueryRowContext(ctx, myIsPlain+strings.Join(append(slices.Clone(variables), "NULL"), ", ")+") IS NULL, 'true', '')").Scan(&isPlain)
+	} else {
+		isPlain, err = askPostgres(ctx, b.lease, pgIsPlain, "{"+strings.Join(variables, ",")+"}")
+	}
+	return err == nil && isPlain == "true"
+}
+
 // settingsFor reads the connection that the pool gives for a context.
 func (p Pool) settingsFor(ctx, values context.Context) (settings, error) {
 	// Blocks like this one may have all of the pool's connections.
@@ -93,6 +148,9 @@ func (p Pool) settingsFor(ctx, values context.Context) (settings, error) {
 		}
 		defer spare.Close()
 		p.pgx = spare
+	}
+	if p.sql != nil {
+		defer p.hookKeys.makeRoom(p.sql)()
 	}
 	l, err := p.borrow(poolContext{ctx, values, p.hookKeys})
 	if err != nil {

@@ -98,21 +98,19 @@ func (m *mysqlSession) run(ctx context.Context, query string) error {
 	return err
 }
 
-// insertMatching inserts one row, unless this is another database than the one with that identity. An empty one matches any.
-func (m *mysqlSession) insertMatching(ctx context.Context, insert, identity string) error {
-	if insert += " FROM covenant_identity"; identity != "" {
-		// A schema may be a copy of another, so its name counts.
-		insert += " WHERE LEFT(SHA2(CONCAT(seed, DATABASE()), 256), 32) = '" + identity + "'"
-	}
-	result, err := m.lease.sql.ExecContext(ctx, insert)
-	if err != nil {
+// insertMatching inserts one row, unless this is another database than the one with that identity.
+func (m *mysqlSession) insertMatching(ctx context.Context, table, row, identity string) error {
+	return m.atHome(ctx, func(home string) error {
+		result, err := m.lease.sql.ExecContext(ctx, "INSERT INTO "+tableIn(home, table)+" "+row+matching(home, identity))
+		if err != nil {
+			return err
+		}
+		count, err := result.RowsAffected()
+		if err == nil && count != 1 {
+			return wrongDatabase(m.name)
+		}
 		return err
-	}
-	count, err := result.RowsAffected()
-	if err == nil && count != 1 {
-		return wrongDatabase(m.name)
-	}
-	return err
+	})
 }
 
 // myVariables names a timeout, the session's own value of it, and the library's. That is NULL while it is not lowered.
@@ -181,13 +179,18 @@ func (m *mysqlSession) announce(ctx context.Context, l limits) (bool, *Error) {
 	}
 	// The agent reads this uncommitted row to learn which transaction the connection works for.
 	// Only MariaDB can insert it in the same round trip, whatever the driver's settings are.
-	row := "INSERT INTO covenant_session VALUES (%s, '" + m.id().String() + "')"
-	result, err := m.lease.sql.ExecContext(ctx, "/*M! BEGIN NOT ATOMIC */ "+m.lowering(l)+" /*M! ; "+fmt.Sprintf(row, myNotedID)+"; END */")
-	if err == nil {
-		if count, _ := result.RowsAffected(); count == 0 { // This driver always knows it.
-			err = m.run(ctx, fmt.Sprintf(row, "CONNECTION_ID()"))
+	err := m.atHome(ctx, func(home string) error {
+		row := func(id string) string {
+			return "INSERT INTO " + tableIn(home, "session") + " VALUES (" + id + ", '" + m.id().String() + "')"
 		}
-	}
+		result, err := m.lease.sql.ExecContext(ctx, "/*M! BEGIN NOT ATOMIC */ "+m.lowering(l)+" /*M! ; "+row(myNotedID)+"; END */")
+		if err == nil {
+			if count, _ := result.RowsAffected(); count == 0 { // This driver always knows it.
+				err = m.run(ctx, row("CONNECTION_ID()"))
+			}
+		}
+		return err
+	})
 	// The row is still there if a rollback to a savepoint did not reach it.
 	if errorNumber(err) == myDuplicate {
 		err = nil
@@ -205,10 +208,14 @@ func (m *mysqlSession) fence(ctx context.Context) {
 	m.hasTriedFence = true
 	// A transaction with one database needs no such table. If the connection is gone, the savepoint reports that.
 	below, above := m.fenceRows()
-	if result, err := m.lease.sql.ExecContext(ctx, "INSERT INTO covenant_session SELECT CONNECTION_ID(), x FROM (SELECT '"+below+"' AS x UNION SELECT '"+above+"') f WHERE VERSION() NOT LIKE '%MariaDB%'"); err == nil {
-		count, _ := result.RowsAffected() // This driver always knows it.
-		m.hasFence = count > 0
-	}
+	_ = m.atHome(ctx, func(home string) error {
+		result, err := m.lease.sql.ExecContext(ctx, "INSERT INTO "+tableIn(home, "session")+" SELECT CONNECTION_ID(), x FROM (SELECT '"+below+"' AS x UNION SELECT '"+above+"') f WHERE VERSION() NOT LIKE '%MariaDB%'")
+		if err == nil {
+			count, _ := result.RowsAffected() // This driver always knows it.
+			m.hasFence = count > 0
+		}
+		return err
+	})
 }
 
 // fenceRows are no XA ids, so the agent ignores them. They differ for each branch, because a prepared one keeps its rows locked
@@ -230,7 +237,10 @@ func (m *mysqlSession) deleteRows(ctx context.Context) error {
 	}
 	// With a list of ids, MySQL scans the connection's rows and locks the gaps around them.
 	for _, id := range ids {
-		if err := m.run(ctx, "DELETE s FROM covenant_session AS s FORCE INDEX (PRIMARY) WHERE connection_id = "+myOwnID+" AND xa_id = '"+id+"'"); err != nil {
+		if err := m.atHome(ctx, func(home string) error {
+			table := tableIn(home, "session")
+			return m.run(ctx, "DELETE "+table+" FROM "+table+" FORCE INDEX (PRIMARY) WHERE connection_id = "+myOwnID+" AND xa_id = '"+id+"'")
+		}); err != nil {
 			return err
 		}
 	}
@@ -247,13 +257,15 @@ func (m *mysqlSession) claim(ctx context.Context, key string) (earlier string, _
 	if err := m.lower(ctx, limits{lock: cmp.Or(t.lockTimeout, DefaultLockTimeout)}); err != nil {
 		return "", m.explainOwn(err)
 	}
-	err := m.insertMatching(ctx, fmt.Sprintf("INSERT INTO covenant_key (`key`, transaction_id) SELECT X'%x', '%s'", key, t.id), t.covenant.directory.identityOf(m.name))
+	err := m.insertMatching(ctx, "key", fmt.Sprintf("(`key`, transaction_id) SELECT X'%x', '%s'", key, t.id), t.covenant.directory.identityOf(m.name))
 	if err == nil && t.lockTimeout == 0 {
 		return "", m.explainOwn(cmp.Or(m.raise(ctx), m.lower(ctx, t.limits())))
 	}
 	if errorNumber(err) == myDuplicate {
 		// The failed INSERT holds a shared lock on the row, so it is still there.
-		err = m.lease.sql.QueryRowContext(ctx, fmt.Sprintf("SELECT transaction_id FROM covenant_key WHERE `key` = X'%x' LOCK IN SHARE MODE", key)).Scan(&earlier)
+		err = m.atHome(ctx, func(home string) error {
+			return m.lease.sql.QueryRowContext(ctx, fmt.Sprintf("SELECT transaction_id FROM %s WHERE `key` = X'%x' LOCK IN SHARE MODE", tableIn(home, "key"), key)).Scan(&earlier)
+		})
 	}
 	failure := m.explainOwn(err)
 	if failure != nil && failure.Kind == ErrConflict || isCancelled(err) {
@@ -315,7 +327,7 @@ func (m *mysqlSession) prepare(ctx context.Context, _ bool) *Error {
 	if err := m.dropTemporaryTables(ctx); err != nil {
 		return err
 	}
-	err := m.insertMatching(ctx, fmt.Sprintf("INSERT INTO covenant_proof SELECT %d, '%s'", m.transaction.deadline, m.id()), m.identity)
+	err := m.insertMatching(ctx, "proof", fmt.Sprintf("SELECT %d, '%s'", m.transaction.deadline, m.id()), m.identity)
 	if err == nil {
 		err = m.endXA(ctx)
 	}

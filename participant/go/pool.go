@@ -25,13 +25,14 @@ type Pool struct {
 	losesStatements *atomic.Bool
 	variables       *variables
 	hookKeys        *hookKeys
+	home            *home
 }
 
 // inUse gives each pool a place for what a Covenant learns about it.
 func inUse(given map[string]Pool) map[string]Pool {
 	pools := map[string]Pool{}
 	for name, pool := range given {
-		pool.variables, pool.hookKeys = new(variables), new(hookKeys)
+		pool.variables, pool.hookKeys, pool.home = new(variables), new(hookKeys), new(home)
 		pools[name] = pool
 	}
 	return pools

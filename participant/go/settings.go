@@ -27,6 +27,11 @@ const (
 	// notCompared are set by the transaction itself, or by the driver.
 	notCompared = "lock_timeout|statement_timeout|idle_in_transaction_session_timeout|application_name|client_encoding"
 
+	// pgWithoutHidden gives a clause that puts an empty table in the place of each catalog that the role may not read.
+	pgWithoutHidden = `SELECT coalesce('WITH ' || string_agg(t || ' AS (SELECT (NULL::' || t || ').*)', ', '), '')
+FROM unnest('{pg_proc,pg_policy,pg_attrdef,pg_rewrite}'::text[]) t WHERE NOT has_table_privilege(t, 'SELECT')`
+	// pgStrongerRole leaves the current role if that loses no right. A login inherits the rights of its roles, but not that of a superuser.
+	pgStrongerRole = `CASE WHEN current_setting('is_superuser') = 'off' AND pg_has_role(session_user, current_user, 'USAGE') THEN set_config('role', %s, true) END`
 	// pgCatalog reads the constants of stored trees, because pg_get_expr would wait for the lock of each table.
 	// 2077 and 3294 are the fixed ids of current_setting, and those of an application's own objects begin at 16384.
 	pgCatalog = `SELECT string_agg(DISTINCT found[1], ' ') FROM (SELECT prosrc FROM pg_proc WHERE oid >= 16384
@@ -78,6 +83,12 @@ func (s settings) changesTo(next settings) settings {
 		}
 	}
 	return changes
+}
+
+func (s settings) with(changes settings) settings {
+	both := maps.Clone(s)
+	maps.Copy(both, changes)
+	return both
 }
 
 // A settingKind is what a statement may do to the settings.
@@ -221,7 +232,9 @@ func (p Pool) readCatalog(ctx context.Context, l lease) (err error) {
 		err = l.sql.QueryRowContext(ctx, myCatalog).Scan(&found)
 		v.add(matches(userVariableForm, strings.NewReplacer(`\n`, " ", `\t`, " ").Replace(found.String))...)
 	default:
-		found.String, err = askPostgres(ctx, l, pgCatalog)
+		if found.String, err = askPostgres(ctx, l, pgWithoutHidden); err == nil {
+			found.String, err = askPostgres(ctx, l, "SELECT * FROM ("+found.String+" "+pgCatalog+") names")
+		}
 		v.add(strings.Fields(found.String)...)
 	}
 	v.mu.Lock()
@@ -275,13 +288,14 @@ func readMySQL(ctx context.Context, conn *sql.Conn, variables []string) (setting
 }
 
 // writeSettings makes changes that end with the transaction in PostgreSQL, which refuses another "database".
-// The role decides which schemas MySQL lets it use, and may lack the right to change a setting in PostgreSQL.
+// The role decides which schemas MySQL lets it use.
 func (p Pool) writeSettings(ctx context.Context, l lease, changes settings) error {
 	var parts []string
+	role := "role"
 	for _, name := range slices.Sorted(maps.Keys(changes)) {
 		switch value := cmp.Or(changes[name], "NULL"); {
 		case !p.isMySQL && name == "role":
-			parts = append(parts, "set_config('role', coalesce(nullif("+value+", session_user::text), 'none'), true)")
+			role = "coalesce(nullif(" + value + ", session_user::text), 'none')"
 		case !p.isMySQL:
 			parts = slices.Insert(parts, 0, "set_config('"+name+"', "+value+", true)")
 		case name == "role":
@@ -293,7 +307,11 @@ func (p Pool) writeSettings(ctx context.Context, l lease, changes settings) erro
 		}
 	}
 	if !p.isMySQL {
-		_, err := askPostgres(ctx, l, "SELECT concat("+strings.Join(parts, ", ")+")")
+		if len(parts) > 0 {
+			parts = slices.Insert(parts, 0, fmt.Sprintf(pgStrongerRole, role), fmt.Sprintf(pgStrongerRole, "'none'"))
+		}
+		parts = append(parts, "set_config('role', "+role+", true)")
+		_, err := askPostgres(ctx, l, "SELECT concat("+strings.Join(parts, ", ")+") FROM (SELECT current_setting('role') AS role OFFSET 0) before")
 		return err
 	}
 	for _, part := range parts {

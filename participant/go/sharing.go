@@ -36,25 +36,27 @@ type checkout struct {
 }
 
 // sharing keeps the settings of seats apart on the one connection of a branch. It belongs to the holder of the turn.
-// It sends nothing until a statement sets something, or has a context that the pool's hooks would tell from the first.
+// docs/internals/tenants.md has the algorithm, which all libraries follow.
 type sharing struct {
 	first context.Context
-	// base is the first reading, and common what the seats that have left have set since.
-	base, common, actual settings
-	changes              []*change
+	// base is the first reading, and left what the seats that have left have set since.
+	base, left, actual settings
+	changes            []*change
 	// pending stands for the statements since the last reading. Any of them may have called a function.
 	pending *change
-	// ofWriter has what the library has overwritten since the application's last write.
-	ofWriter settings
+	// local has the last local change of each setting, for the warning about one that a statement lacks.
+	local map[string]*change
 	// marks have the number of changes at each savepoint.
 	marks     map[string]mark
 	count     int
 	checkouts []checkout
+	checks    deferredChecks
+	// outsideTx is the turn of the statements that are in no Tx.
+	outsideTx *turn
+	// early has all statements so far. It is nil after one that beginAgain could not repeat.
+	early []pgStatement
 	// isStale says that a rollback has followed the last reading.
-	isStale, hasWritten bool
-	// early has all statements so far, unless isPastBegin.
-	early                []pgStatement
-	isPastBegin, hasLock bool
+	isStale, hasWritten, hasLock bool
 }
 
 type mark struct {
@@ -63,8 +65,10 @@ type mark struct {
 	hasBase bool
 }
 
-func (b *branch) otherSettings(cause error) *Error {
-	if b.isBroken = true; !b.session.isServerError(cause) {
+func (b *branch) otherSettings(ctx context.Context, cause error) *Error {
+	if b.isBroken = true; ctx.Err() != nil {
+		return swallowed(b.name, cause)
+	} else if !b.session.isServerError(cause) {
 		return unreachable(b.name, cause)
 	}
 	return cannotGetSettings(b.name, cause)
@@ -84,14 +88,10 @@ func (b *branch) read(ctx context.Context) *Error {
 	s := &b.sharing
 	now, err := b.pool.readSettings(ctx, b.lease)
 	if err != nil {
-		if ctx.Err() != nil {
-			b.isBroken = true
-			return swallowed(b.name, err)
-		}
-		return b.otherSettings(err)
+		return b.otherSettings(ctx, err)
 	}
 	if s.base == nil {
-		s.base, s.common, s.actual = maps.Clone(now), settings{}, now
+		s.base, s.left, s.actual, s.local = maps.Clone(now), settings{}, now, map[string]*change{}
 	}
 	for name, value := range now {
 		if isVariable(name) && s.base[name] == "" {
@@ -109,7 +109,13 @@ func (b *branch) read(ctx context.Context) *Error {
 		if len(c.values) > 0 {
 			s.changes = append(s.changes, c)
 		}
-		maps.DeleteFunc(s.ofWriter, func(name, _ string) bool { _, isSet := c.values[name]; return isSet && c.inner == nil })
+		for name := range c.values {
+			if c.inner == nil {
+				delete(s.checks.ofWriter, name)
+			} else {
+				s.local[name] = c
+			}
+		}
 	}
 	s.actual, s.pending, s.isStale = now, nil, false
 	return b.beginAgain(ctx)
@@ -130,16 +136,21 @@ func (b *branch) hooked(ctx, taken context.Context) (settings, *Error) {
 		return nil, nil
 	}
 	for _, known := range s.checkouts {
-		if keys.areAlike(known.taken, taken) && b.pool.isComplete(known.settings) {
+		if keys.areAlike(known.taken, taken) && (known.settings == nil || b.pool.isComplete(known.settings)) {
 			return known.settings, nil
 		}
 	}
 	found, err := b.pool.settingsFor(ctx, taken)
-	if err != nil {
+	if err != nil && !b.hooksSetNothing(ctx, taken) {
 		return nil, cannotGetSettings(b.name, err)
 	}
 	s.checkouts = append(s.checkouts[max(0, len(s.checkouts)+1-maxCheckouts):], checkout{keys.frozen(taken), found})
 	return found, nil
+}
+
+// common are the settings that hold for all.
+func (b *branch) common() settings {
+	return b.wanted(&seat{taken: b.sharing.first}, nil)
 }
 
 func (b *branch) wanted(own *seat, hooked settings) settings {
@@ -149,11 +160,10 @@ func (b *branch) wanted(own *seat, hooked settings) settings {
 		return c.seat.isLeft.Load() && (c.kind != setsLastingly || b.pool.hookKeys.areAlike(c.seat.taken, taken))
 	}
 	for len(s.marks) == 0 && len(s.changes) > 0 && reaches(s.changes[0], s.first) {
-		maps.Copy(s.common, s.changes[0].values)
+		maps.Copy(s.left, s.changes[0].values)
 		s.changes = s.changes[1:]
 	}
-	wanted, chosen := maps.Clone(s.base), settings{}
-	maps.Copy(wanted, s.common)
+	wanted, chosen := s.base.with(s.left), settings{}
 	for _, c := range s.changes {
 		if reaches(c, own.taken) {
 			maps.Copy(wanted, c.values)
@@ -162,7 +172,9 @@ func (b *branch) wanted(own *seat, hooked settings) settings {
 		}
 	}
 	if hooked != nil {
-		maps.Copy(wanted, s.base.changesTo(hooked))
+		changes := s.base.changesTo(hooked)
+		b.pool.hookKeys.haveChosen.CompareAndSwap(false, len(changes) > 0)
+		maps.Copy(wanted, changes)
 	}
 	maps.Copy(wanted, chosen)
 	return wanted
@@ -171,12 +183,22 @@ func (b *branch) wanted(own *seat, hooked settings) settings {
 // sit gives the connection the settings of the seat whose statement comes next.
 func (b *branch) sit(ctx context.Context, o origin, text string, kind settingKind) *Error {
 	s := &b.sharing
+	if b.transaction.covenant.sharingRule == SettingsShared {
+		return nil
+	}
 	defer b.noteEarly(text)
 	defer b.followSavepoint(o.seat, text)
 	if kind == setsUnseen && o.inner == nil && s.base == nil {
 		kind = setsNothing
 	}
-	if s.base == nil && !s.isStale && kind == setsNothing && b.pool.hookKeys.areAlike(s.first, o.seat.taken) || !b.canAsk() {
+	// A reading or a writing would take the snapshot, which must follow SET TRANSACTION.
+	isEarly := !b.hasQuery && !b.pool.isMySQL && firstWord(text) == "SET" && isRepeatable(parameterForm.ReplaceAllString(text, "0"))
+	defer func() {
+		if !isEarly && !isAboutSavepoint(text) {
+			s.checks.ran(s.turnOf(o), kind == setsUnseen || kind == setsNothing && !looksLikeARead(text))
+		}
+	}()
+	if kind == setsNothing && (isEarly || s.base == nil && !s.isStale && b.pool.hookKeys.areAlike(s.first, o.seat.taken)) || !b.canAsk() {
 		return nil
 	}
 	if s.base == nil && s.hasLock && !b.hasQuery && !b.pool.isMySQL && b.pool.hookKeys.areAlike(s.first, o.seat.taken) {
@@ -185,20 +207,39 @@ func (b *branch) sit(ctx context.Context, o origin, text string, kind settingKin
 			return err
 		}
 	}
+	if err := b.catchUp(ctx); err != nil {
+		return err
+	}
 	hooked, err := b.hooked(ctx, o.seat.taken)
 	if err != nil {
 		return err
+	}
+	if c := s.pending; isEarly && s.early == nil && !s.isStale && c != nil && c.inner == nil && o.inner == nil && (c.seat == o.seat || c.seat.isLeft.Load()) {
+		c.kind, c.text = max(c.kind, kind), c.text+";"+text
+		return nil
 	}
 	if b.mustRead(o.seat, hooked, text, kind) {
 		if err := b.read(ctx); err != nil {
 			return err
 		}
 	}
-	if err := b.write(ctx, s.actual.changesTo(b.wanted(o.seat, hooked))); err != nil {
-		return err
+	wrong := s.actual.changesTo(b.wanted(o.seat, hooked))
+	if o.inner == nil && (len(wrong) > 0 || kind == setsLastingly) {
+		s.outsideTx = new(turn)
 	}
-	if kind == setsUnseen || kind == setsNothing && !looksLikeARead(text) && !isAboutSavepoint(text) {
-		s.ofWriter = settings{}
+	if len(wrong) > 0 || kind == setsLastingly || kind != setsNothing && o.inner != nil {
+		if err := b.beforeChange(ctx, s.turnOf(o)); err != nil {
+			return err
+		}
+	}
+	// Only the role decides whether a SET works.
+	if _, hasRole := wrong["role"]; hasRole || !isEarly {
+		if err := b.write(ctx, wrong); err != nil {
+			return err
+		}
+	}
+	if kind == setsNothing && len(s.local) > 0 && isQuery(text) {
+		b.warnOfLost(o.seat)
 	}
 	if s.pending == nil {
 		s.count++
@@ -211,6 +252,28 @@ func (b *branch) sit(ctx context.Context, o origin, text string, kind settingKin
 		s.pending.text = text
 	}
 	return nil
+}
+
+func (s *sharing) turnOf(o origin) *turn {
+	t := s.outsideTx
+	for i := o.inner; i != nil; i = i.parent {
+		t = &i.turn
+	}
+	return t
+}
+
+// warnOfLost comes before a query, which may lack a local setting that it would have had in 0.1.4.
+func (b *branch) warnOfLost(own *seat) {
+	s, c := &b.sharing, b.transaction.covenant
+	for name, local := range s.local {
+		isChosen := func(one *change) bool { _, isSet := one.values[name]; return isSet && one.seat == own }
+		if c.sharingRule != 0 || s.actual[name] != s.base[name] || s.actual[name] == local.values[name] || slices.ContainsFunc(s.changes, isChosen) {
+			continue
+		}
+		if _, hasWarned := c.warnings.LoadOrStore("lost setting", nil); !hasWarned {
+			c.log.Warn("covenant: a statement ran without the local value of "+name+", which holds only for the Tx that set it; set Config.ConnectionSettings to SettingsShared to let it hold for the whole block as in 0.1.4, or to SettingsSeparate to keep this", "database", b.name)
+		}
+	}
 }
 
 // mustRead is false while ordinary statements of one connection follow each other.
@@ -230,32 +293,25 @@ func (b *branch) write(ctx context.Context, changes settings) *Error {
 		return nil
 	}
 	if err := b.pool.writeSettings(ctx, b.lease, changes); err != nil {
-		return b.otherSettings(err)
+		return b.otherSettings(ctx, err)
 	}
 	for name, value := range changes {
-		// The role would also need the rights on the agent's tables.
-		if _, isKept := s.ofWriter[name]; s.ofWriter != nil && !isKept && name != "role" {
-			s.ofWriter[name] = s.actual[name]
+		if _, isKept := s.checks.ofWriter[name]; s.checks.ofWriter != nil && !isKept {
+			s.checks.ofWriter[name] = s.actual[name]
 		}
 		s.actual[name] = value
 	}
-	s.hasWritten = true
+	s.hasWritten, s.early = true, nil
 	return nil
-}
-
-// restoreWriter gives the deferred triggers of PostgreSQL the settings of the last write.
-func (b *branch) restoreWriter(ctx context.Context) *Error {
-	if len(b.sharing.ofWriter) == 0 || b.pool.isMySQL || !b.canAsk() {
-		return nil
-	}
-	return b.write(ctx, b.sharing.ofWriter)
 }
 
 // noteEarly learns of each statement, until there is one that beginAgain could not repeat.
 func (b *branch) noteEarly(text string) {
 	s := &b.sharing
 	s.hasLock = s.hasLock || !b.hasQuery && firstWord(text) == "LOCK"
-	if s.isPastBegin = s.isPastBegin || b.hasQuery || b.isUnread || !isRepeatable(text); !s.isPastBegin {
+	if s.early == nil || b.hasQuery || b.isUnread || !isRepeatable(text) {
+		s.early = nil
+	} else {
 		s.early = append(s.early, pgSQL(text+"\n"))
 	}
 }
@@ -263,7 +319,7 @@ func (b *branch) noteEarly(text string) {
 // beginAgain drops the snapshot of a reading, because the application may still choose its level or lock a table.
 func (b *branch) beginAgain(ctx context.Context) *Error {
 	p, isPostgres := b.session.(*postgresSession)
-	if s := &b.sharing; !isPostgres || b.hasQuery || s.isPastBegin || s.hasWritten {
+	if !isPostgres || b.hasQuery || b.sharing.early == nil {
 		return nil
 	}
 	if _, err := p.run(ctx, append([]pgStatement{pgSQL("ROLLBACK AND CHAIN")}, b.sharing.early...)...); err != nil {
@@ -282,7 +338,7 @@ func (b *branch) followSavepoint(own *seat, text string) {
 	if found := savepointForm.FindStringSubmatch(text); found != nil {
 		b.sharing.mark(found[1]+found[2], own)
 	} else if found := rollbackToForm.FindStringSubmatch(text); found != nil {
-		b.undoSettings(found[1] + found[2])
+		b.undone(found[1] + found[2])
 	}
 }
 
@@ -294,17 +350,19 @@ func (s *sharing) mark(savepoint string, own *seat) {
 	s.marks[savepoint] = mark{own, s.count, s.base != nil}
 }
 
-// undoSettings follows a rollback to a savepoint. That of MySQL undoes none.
-func (b *branch) undoSettings(savepoint string) {
+// undone follows a rollback to a savepoint. That of MySQL undoes none.
+func (b *branch) undone(savepoint string) {
 	s := &b.sharing
 	if s.isStale = s.isStale || !b.pool.isMySQL && s.base != nil; s.isStale {
 		at, isKnown := s.marks[savepoint]
 		if isKnown && !at.hasBase {
 			s.base = nil
 		}
-		s.changes = slices.DeleteFunc(s.changes, func(c *change) bool {
+		isUndone := func(c *change) bool {
 			return isKnown && c.number > at.count && (at.seat == nil || at.seat == c.seat || at.seat.isLeft.Load())
-		})
+		}
+		s.changes, s.checks.isStale = slices.DeleteFunc(s.changes, isUndone), s.checks.canTell == "true"
+		maps.DeleteFunc(s.local, func(_ string, c *change) bool { return isUndone(c) })
 	}
 }
 

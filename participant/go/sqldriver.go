@@ -164,6 +164,9 @@ func (p *proxy) send(ctx context.Context, query string, args []any, call func(co
 	if err != nil {
 		return err
 	}
+	if pool := p.pool(); pool.isMySQL && firstWord(query) == "USE" {
+		pool.home.hasUse.Store(true)
+	}
 	if in != nil {
 		s, err := p.start(ctx, in, traitsOf(args), query)
 		if err != nil {

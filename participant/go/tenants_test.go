@@ -6,8 +6,11 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -84,6 +87,32 @@ func sqlVisitor(db sqlUser, look string) (v visitor) {
 	return v
 }
 
+// lateTables has one for each set of settings, because a trigger can get only one.
+var lateTables []string
+
+func tableFor(settings string) int {
+	if !slices.Contains(lateTables, settings) {
+		lateTables = append(lateTables, settings)
+	}
+	return slices.Index(lateTables, settings)
+}
+
+// withLateTables makes tables whose deferred triggers note their settings. The result takes those notes.
+func withLateTables(t *testing.T, db *sql.DB) func() string {
+	must(db.Exec(`CREATE TABLE public.go_late (seen text); GRANT ALL ON public.go_late TO PUBLIC;
+CREATE FUNCTION public.go_note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO public.go_late ` + lookInOrders + `; RETURN NULL; END $$`))
+	for at := range 12 {
+		must(db.Exec(fmt.Sprintf(`CREATE TABLE public.go_late_%d (); GRANT ALL ON public.go_late_%[1]d TO PUBLIC;
+CREATE CONSTRAINT TRIGGER go_late_%[1]d AFTER INSERT ON public.go_late_%[1]d INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION public.go_note()`, at)))
+		t.Cleanup(func() { must(db.Exec(fmt.Sprintf("DROP TABLE public.go_late_%d", at))) })
+	}
+	t.Cleanup(func() { must(db.Exec("DROP TABLE public.go_late; DROP FUNCTION public.go_note CASCADE")) })
+	return func() (seen string) {
+		succeed(t, db.QueryRow("WITH d AS (DELETE FROM public.go_late RETURNING seen) SELECT concat(array_agg(seen ORDER BY seen)) FROM d").Scan(&seen))
+		return seen
+	}
+}
+
 // visit runs a random program, and returns what its statements have seen. Only a Tx that commits may have work beside it.
 func visit(ctx context.Context, dice *rand.Rand, pool, on visitor, depth int, isKept bool) (seen []string) {
 	for range 6 - depth {
@@ -96,6 +125,10 @@ func visit(ctx context.Context, dice *rand.Rand, pool, on visitor, depth int, is
 			tx, end := on.begin(ctx)
 			seen = append(seen, visit(ctx, dice, pool, tx, depth+1, isKept && keep)...)
 			must(0, end(keep))
+		case step == 2 && depth == 1 && keep:
+			// It ends its Tx, so that the trigger has these settings without a block too.
+			must(0, on.exec(ctx, fmt.Sprintf("INSERT INTO public.go_late_%d DEFAULT VALUES", tableFor(must(on.look(ctx))))))
+			return seen
 		case step == 2 && isKept:
 			seen = append(seen, must(pool.look(ctx)))
 		default:
@@ -124,26 +157,100 @@ func TestAStatementHasTheSameTenantAsWithoutABlock(t *testing.T) {
 			if pool := s.pools["orders"].sql; pool != nil {
 				plain, ours = sqlVisitor(pool, lookInOrders), sqlVisitor(s.DB("orders"), lookInOrders)
 			}
-			for seed := range uint64(12) {
+			takeNotes := withLateTables(t, s.direct["orders"])
+			for seed := range uint64(24) {
 				want := visit(t.Context(), rand.New(rand.NewPCG(seed, 0)), plain, plain, 0, true)
+				notes := takeNotes()
 				succeed(t, s.run([]string{"", fmt.Sprint(rand.Uint64())}[seed%2], func(ctx context.Context) error {
 					equal(t, visit(ctx, rand.New(rand.NewPCG(seed, 0)), ours, ours, 0, true), want)
 					return nil
 				}))
+				equal(t, takeNotes(), notes)
+			}
+			if len(lateTables) < 3 {
+				t.Fatalf("the triggers had only %q", lateTables)
 			}
 		})
 	}
 }
 
-func TestAHookIsAskedAlsoWhenItsPoolIsFull(t *testing.T) {
-	pool := hookedPgx(t, 1)
-	s := newShop(t, func(c *Config) { c.Databases["orders"] = pool })
-	succeed(t, s.run("", func(ctx context.Context) error {
-		for _, tenant := range []string{"blue", "green", "blue"} {
-			equal(t, must(pgxVisitor(s.Pgx("orders")).look(context.WithValue(ctx, tenantKey{}, tenant))), tenant+" app "+tenant)
+// onlyOne is a pool of each kind with one connection. If the server isFull, it gets no other.
+func onlyOne(t *testing.T, hook func(context.Context, *pgx.Conn) error, isFull bool) (shops []*shop, visitors []visitor) {
+	limit := func() func(context.Context, *pgx.ConnConfig) error {
+		var count atomic.Int32
+		return func(context.Context, *pgx.ConnConfig) error {
+			if count.Add(1) > 1 && isFull {
+				return errors.New("too many connections")
+			}
+			return nil
 		}
-		return nil
-	}))
+	}
+	config := must(pgxpool.ParseConfig(env(t, "ORDERS_URL")))
+	config.MaxConns, config.BeforeConnect, config.PrepareConn = 1, limit(), func(ctx context.Context, conn *pgx.Conn) (bool, error) { return true, hook(ctx, conn) }
+	pool := must(pgxpool.NewWithConfig(t.Context(), config))
+	db := stdlib.OpenDB(*config.ConnConfig, stdlib.OptionBeforeConnect(limit()), stdlib.OptionAfterConnect(hook), stdlib.OptionResetSession(hook))
+	db.SetMaxOpenConns(1)
+	t.Cleanup(func() {
+		pool.Close()
+		equal(t, db.Stats().MaxOpenConnections, 1)
+		succeed(t, db.Close())
+	})
+	for _, one := range []Pool{Pgx(pool), Postgres(db)} {
+		shops = append(shops, newShop(t, func(c *Config) { c.Databases["orders"] = one }))
+	}
+	return shops, []visitor{pgxVisitor(shops[0].Pgx("orders")), sqlVisitor(shops[1].DB("orders"), lookInOrders)}
+}
+
+func TestAHookIsAskedAlsoWhenItsPoolIsFull(t *testing.T) {
+	shops, visitors := onlyOne(t, chooseByContext, false)
+	for at, s := range shops {
+		succeed(t, s.run("", func(ctx context.Context) error {
+			for _, tenant := range []string{"blue", "green", "blue"} {
+				equal(t, must(visitors[at].look(context.WithValue(ctx, tenantKey{}, tenant))), tenant+" app "+tenant)
+			}
+			return nil
+		}))
+	}
+}
+
+func TestOnlyAHookThatSetsNothingDoesWithoutAFurtherConnection(t *testing.T) {
+	tracer := func(ctx context.Context, _ *pgx.Conn) error { _ = ctx.Value(tenantKey{}); return nil }
+	for want, hook := range map[string]func(context.Context, *pgx.Conn) error{"": tracer, "OTHER_SETTINGS": chooseByContext} {
+		shops, visitors := onlyOne(t, hook, true)
+		for at, s := range shops {
+			equal(t, ReasonOf(s.run("", func(ctx context.Context) error {
+				_, first := visitors[at].look(context.WithValue(ctx, tenantKey{}, "blue"))
+				_, second := visitors[at].look(context.WithValue(ctx, tenantKey{}, "green"))
+				return cmp.Or(first, second)
+			})), want)
+		}
+	}
+}
+
+func TestALocalSettingThatAStatementLacksIsWarnedOfOnce(t *testing.T) {
+	for choice, want := range map[Settings]int{0: 1, SettingsSeparate: 0, SettingsShared: 0} {
+		var said strings.Builder
+		s := newShop(t, func(c *Config) { c.ConnectionSettings, c.Logger = choice, slog.New(slog.NewTextHandler(&said, nil)) })
+		on := sqlVisitor(s.DB("orders"), lookInOrders)
+		succeed(t, s.run("", func(ctx context.Context) error {
+			for range 2 {
+				tx, end := on.begin(ctx)
+				succeed(t, errors.Join(tx.exec(ctx, "SET LOCAL app.tenant = red"), tx.exec(ctx, "SELECT 1"), end(true)))
+				equal(t, said.String(), "")
+			}
+			return errors.Join(on.exec(ctx, "SELECT 1"), on.exec(ctx, "SELECT 1"))
+		}))
+		equal(t, strings.Count(said.String(), "without the local value of app.tenant"), want)
+	}
+}
+
+func TestAKeyIsStoredInThePoolsDatabaseAndNotInTheTenants(t *testing.T) {
+	s, key := newShop(t, func(c *Config) { c.KeysIn = "stock" }), fmt.Sprint(rand.Uint64())
+	s.direct["stock"].SetMaxOpenConns(1)
+	must(s.DB("stock").ExecContext(t.Context(), "USE other"))
+	succeed(t, s.run(key, func(context.Context) error { return nil }))
+	isKind(t, s.run(key, func(context.Context) error { return errOwn }), ErrAlreadyDone, "")
+	s.direct["stock"].SetMaxIdleConns(0)
 }
 
 func TestEachConnKeepsItsTenantInAndAfterABlock(t *testing.T) {

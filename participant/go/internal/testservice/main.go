@@ -23,6 +23,8 @@ import (
 
 const maxIdleConnections = 16
 
+var connectionSettings = map[string]covenant.Settings{"separate": covenant.SettingsSeparate, "strict": covenant.SettingsStrict, "shared": covenant.SettingsShared}
+
 type request struct {
 	Key           string `json:"key"`
 	TimeoutMs     *int64 `json:"timeout_ms"`
@@ -51,9 +53,10 @@ func serve() error {
 	orders.SetMaxIdleConns(maxIdleConnections)
 	stock.SetMaxIdleConns(maxIdleConnections)
 	cov, err := covenant.New(covenant.Config{
-		Coordinator: os.Getenv("COVENANT_ENDPOINT"),
-		Databases:   map[string]covenant.Pool{"orders": covenant.Postgres(orders), "stock": covenant.MySQL(stock)},
-		KeysIn:      "orders",
+		Coordinator:        os.Getenv("COVENANT_ENDPOINT"),
+		Databases:          map[string]covenant.Pool{"orders": covenant.Postgres(orders), "stock": covenant.MySQL(stock)},
+		KeysIn:             "orders",
+		ConnectionSettings: connectionSettings[os.Getenv("CONNECTION_SETTINGS")],
 	})
 	if err != nil {
 		return err

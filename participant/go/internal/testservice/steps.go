@@ -25,6 +25,7 @@ var (
 
 type step struct {
 	SQL       *string         `json:"sql"`
+	Session   *string         `json:"session"`
 	Call      *string         `json:"call"`
 	Emit      *string         `json:"emit"`
 	Operation *[]byte         `json:"operation"`
@@ -54,6 +55,8 @@ func (s service) performOne(ctx context.Context, one step) error {
 	case one.SQL != nil:
 		_, err := s.covenant.DB(one.On).ExecContext(ctx, *one.SQL)
 		return err
+	case one.Session != nil:
+		return s.performInTx(ctx, one)
 	case one.Call != nil:
 		body, err := json.Marshal(map[string]any{"steps": one.Steps, "pad": one.Pad})
 		if err != nil {
@@ -73,7 +76,7 @@ func (s service) performOne(ctx context.Context, one step) error {
 	case one.Fail:
 		return errors.New("the application failed, as it was asked to")
 	}
-	return errors.New("a step needs one of sql, call, emit, operation, wait, nested, parallel and fail")
+	return errors.New("a step needs one of sql, session, call, emit, operation, wait, nested, parallel and fail")
 }
 
 func (s service) performInner(ctx context.Context, outer step) error {
@@ -84,6 +87,23 @@ func (s service) performInner(ctx context.Context, outer step) error {
 		}
 	}
 	return s.perform(ctx, steps)
+}
+
+func (s service) performInTx(ctx context.Context, outer step) error {
+	var steps []step
+	if err := json.Unmarshal(outer.Steps, &steps); err != nil {
+		return err
+	}
+	tx, err := s.covenant.DB(*outer.Session).BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	for _, one := range steps {
+		if _, err := tx.ExecContext(ctx, *one.SQL); err != nil {
+			return errors.Join(err, tx.Rollback())
+		}
+	}
+	return tx.Commit()
 }
 
 func (s service) performInParallel(ctx context.Context, outer step) error {

@@ -1,0 +1,85 @@
+package covenant
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+)
+
+// This file finds the agent's tables while a connection has selected the database of a tenant.
+
+// A home is what is known about the database to which a pool for MySQL leads.
+type home struct {
+	// name is nil until the agent's tables were missing in a selected database, and have been found in this one.
+	name atomic.Pointer[string]
+	// hasUse says that the application has sent USE.
+	hasUse atomic.Bool
+}
+
+func tableIn(database, table string) string {
+	if database == "" {
+		return "covenant_" + table
+	}
+	return "`" + strings.ReplaceAll(database, "`", "``") + "`.covenant_" + table
+}
+
+// matching is the clause that finds a row only in the database with that identity. An empty one matches any.
+// A database may be a copy of another, so its name counts.
+func matching(database, identity string) string {
+	from, name := " FROM "+tableIn(database, "identity"), "DATABASE()"
+	if database != "" {
+		name = fmt.Sprintf("X'%x'", database)
+	}
+	if identity == "" {
+		return from
+	}
+	return from + " WHERE LEFT(SHA2(CONCAT(seed, " + name + "), 256), 32) = '" + identity + "'"
+}
+
+// atHome runs a step on the agent's tables. If a tenant's database is selected, it runs it again in the agent's.
+func (m *mysqlSession) atHome(ctx context.Context, step func(database string) error) error {
+	known := m.pool.home
+	if name := known.name.Load(); name != nil {
+		return step(*name)
+	}
+	err := step("")
+	own, _ := errors.AsType[*Error](err)
+	isElsewhere := own != nil && own.Code == "WRONG_DATABASE" || slices.Contains([]uint16{myNoTable, myNoSchema, 1044, 1142, 1143}, errorNumber(err))
+	// database/sql does not tell where a pool leads. That is the selected database, unless something has chosen another.
+	if !isElsewhere || !known.hasUse.Load() && m.pool.hookKeys.areAlike(context.Background(), m.sharing.first) {
+		return err
+	}
+	name := m.findHome(ctx)
+	if name == "" {
+		return err
+	}
+	known.name.Store(&name)
+	return step(name)
+}
+
+// findHome gives no name after an error, because the one that led here says more.
+func (m *mysqlSession) findHome(ctx context.Context) string {
+	agent, failure := m.transaction.covenant.directory.lookUp(ctx, m.name)
+	if failure != nil {
+		return ""
+	}
+	rows, err := m.lease.sql.QueryContext(ctx, "SELECT table_schema FROM information_schema.tables WHERE table_name = 'covenant_identity'")
+	if err != nil {
+		return ""
+	}
+	var names []string
+	for name := ""; rows.Next() && rows.Scan(&name) == nil; {
+		names = append(names, name)
+	}
+	_ = rows.Close()
+	for _, name := range names {
+		// A read without a lock would take the transaction's snapshot.
+		if m.lease.sql.QueryRowContext(ctx, "SELECT 1"+matching(name, agent.identity)+" LOCK IN SHARE MODE").Scan(new(int)) == nil {
+			return name
+		}
+	}
+	return ""
+}
