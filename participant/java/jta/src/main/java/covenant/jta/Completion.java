@@ -61,6 +61,7 @@ final class Completion {
     // The resources prepare and commit the branches of databases that take part through XA.
     viaXa().forEach(XaBranch::checkStatements);
     branches.removeIf(branch -> !branch.isStarted || branch instanceof XaBranch);
+    branches.forEach(branch -> branch.sharing.beforeCommit());
     int count = branches.size() + core.resources.size();
     if (needsBranch && isRoot && count == 0) {
       throw noBranch();

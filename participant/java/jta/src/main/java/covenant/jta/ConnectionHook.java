@@ -3,6 +3,7 @@ package covenant.jta;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.function.Predicate;
+import javax.sql.DataSource;
 
 /**
  * Lets a framework's own transaction manager begin and end the thread's transaction through JDBC.
@@ -19,6 +20,20 @@ public interface ConnectionHook {
     ROOT,
     /** A manager or a mapper that has joined. Its read-only mode is only a hint. */
     GUEST
+  }
+
+  /** The application's code that runs when a pool hands out a connection. */
+  interface SetUp {
+    /** Runs it on this connection in place of a new one. It returns false if that cannot be. */
+    boolean runOn(Connection connection) throws SQLException;
+
+    /** Whether the pool is known to have a further connection without a wait. */
+    boolean hasRoom();
+  }
+
+  /** Null if a pool has no such code. It is called once for each pool. */
+  default SetUp setUpOf(DataSource pool) {
+    return null;
   }
 
   /** Who is setting a connection up in this thread right now. */

@@ -23,7 +23,7 @@ public final class Covenant implements AutoCloseable {
   private final CovenantTransactionManager transactions;
 
   private Covenant(Builder builder) {
-    setup = new Setup(builder.client, builder.keysIn, builder.limits);
+    setup = new Setup(builder.client, builder.keysIn, builder.limits, builder.sharingRule);
     transactions = new CovenantTransactionManager(setup);
   }
 
@@ -258,6 +258,7 @@ public final class Covenant implements AutoCloseable {
   public static final class Builder {
     private final CovenantClient client;
     private String keysIn;
+    private ConnectionSettings sharingRule = ConnectionSettings.SEPARATE;
     private Limits limits = new Limits(Limits.NONE, Limits.NONE);
 
     private Builder(CovenantClient client) {
@@ -287,6 +288,12 @@ public final class Covenant implements AutoCloseable {
      */
     public Builder lockTimeout(Duration timeout) {
       limits = limits.with(null, timeout);
+      return this;
+    }
+
+    /** Whether the connections of a transaction keep their own schema, role and variables. */
+    public Builder connectionSettings(ConnectionSettings choice) {
+      sharingRule = Objects.requireNonNull(choice, "choice");
       return this;
     }
 

@@ -5,6 +5,7 @@ import java.sql.Connection;
 import java.sql.DatabaseMetaData;
 import java.sql.SQLException;
 import java.sql.SQLFeatureNotSupportedException;
+import java.util.Optional;
 import java.util.logging.Logger;
 import javax.sql.DataSource;
 
@@ -27,6 +28,14 @@ public final class CovenantDataSource implements DataSource {
    * How the sessions of a PostgreSQL pool read strings. It is null until the first has been asked.
    */
   volatile SqlText.Dialect dialect;
+
+  /** Where the agent's tables of MySQL were found. */
+  volatile MysqlHome home = MysqlHome.SELECTED;
+
+  private final PoolHooks hooks = new PoolHooks(this);
+
+  /** It is null until the framework has been asked. */
+  private Optional<ConnectionHook.SetUp> setUp;
 
   private final String name;
   private final DataSource pool;
@@ -93,6 +102,17 @@ public final class CovenantDataSource implements DataSource {
     }
   }
 
+  /** As {@link PoolHooks#setUp}, if the application's code runs for each connection. */
+  void setUp(ConnectionHook hook, Handle handle, Connection connection) throws SQLException {
+    Optional<ConnectionHook.SetUp> found;
+    synchronized (hooks) {
+      setUp = found = setUp == null ? Optional.ofNullable(hook.setUpOf(pool)) : setUp;
+    }
+    if (found.isPresent()) {
+      hooks.setUp(found.get(), handle, connection);
+    }
+  }
+
   @Override
   public Connection getConnection(String user, String password) throws SQLException {
     if (transactions.getTransaction() != null) {
@@ -144,7 +164,7 @@ public final class CovenantDataSource implements DataSource {
 
   /** Null for a database whose settings are not followed. */
   Settings settingsOf(Connection connection) throws SQLException {
-    if (resource != null) {
+    if (resource != null || setup.sharingRule == ConnectionSettings.SHARED) {
       return null;
     }
     if (product == null) {

@@ -270,7 +270,8 @@ final class GuardedCall {
     if (!steps.isEmpty()) {
       branch.sharing.after(seat, steps, kind.isExecution(), origin.scope);
     } else if (kind.isExecution()) {
-      seat.hasWorked = true;
+      branch.sharing.ran(
+          seat, sql == null || !sql.stripLeading().regionMatches(true, 0, "SELECT", 0, 6));
     }
     return result;
   }

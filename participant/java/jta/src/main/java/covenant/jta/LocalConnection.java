@@ -124,6 +124,7 @@ final class LocalConnection implements InvocationHandler {
               || (handle != null && !hasOwnSession());
       if (mayHaveJoined && !isApart() && hook.end(this::isBehind, name.equals("commit"))) {
         belongTo(owner == Owner.APPLICATION ? Owner.GUEST : owner);
+        seat.turn = new Object();
         return null;
       }
       if (current == null && owner == Owner.GUEST && (handle == null || handle.isIdle())) {
@@ -209,7 +210,7 @@ final class LocalConnection implements InvocationHandler {
       }
     }
     if (guarded == null) {
-      take(current == null ? source.own(seat) : source.within(current, seat));
+      takeFor(current);
     }
     boolean asksSession = owner == Owner.ROOT && hasOwnSession() && name.equals("isReadOnly");
     return asksSession
@@ -268,6 +269,19 @@ final class LocalConnection implements InvocationHandler {
         take(source.within(suspended, seat));
       }
     }
+  }
+
+  private void takeFor(CovenantTransaction current) throws SQLException {
+    if (current == null) {
+      take(source.own(seat));
+      return;
+    }
+    boolean isFurther = !seat.hasWorked && current.core.has(source);
+    Handle session = source.within(current, seat);
+    if (isFurther) {
+      source.setUp(hook, session, Guard.connection(session));
+    }
+    take(session);
   }
 
   private void takeApart() throws SQLException {

@@ -95,7 +95,11 @@ final class MysqlBranch extends Branch {
       if (state.isCoordinated() && !isReadOnly) {
         // The agent reads this uncommitted row to learn whose session waits for a lock.
         String row = "(" + NOTED_ID + ", '" + xaId() + "')";
-        runBoth(lowering, "INSERT IGNORE INTO covenant_session VALUES " + row);
+        MysqlHome.run(
+            this,
+            home ->
+                runBoth(
+                    lowering, "INSERT IGNORE INTO " + home.table("session") + " VALUES " + row));
         sessionRows.add(xaId().toString());
       } else {
         run(lowering);
@@ -136,7 +140,8 @@ final class MysqlBranch extends Branch {
       if (!core.whole().log().equals(Global.NO_LOG)) {
         List<String> fence = xaId().fence();
         String rows = "(CONNECTION_ID(), '%s'), (CONNECTION_ID(), '%s')".formatted(fence.toArray());
-        run("INSERT INTO covenant_session VALUES " + rows);
+        MysqlHome.run(
+            this, home -> run("INSERT INTO " + home.table("session") + " VALUES " + rows));
         sessionRows.addAll(fence);
       }
     } catch (SQLException e) {
@@ -150,9 +155,9 @@ final class MysqlBranch extends Branch {
   /** It names only rows that exist, one at a time, because any other search would lock a gap. */
   private void deleteSessionRows() throws SQLException {
     for (String row : sessionRows) {
-      run(
-          "DELETE s FROM covenant_session AS s FORCE INDEX (PRIMARY)"
-              + (" WHERE connection_id = " + OWN_ID + " AND xa_id = '" + row + "'"));
+      String delete =
+          "DELETE %1$s FROM %1$s FORCE INDEX (PRIMARY) WHERE connection_id = %2$s AND xa_id = '%3$s'";
+      MysqlHome.run(this, home -> run(delete.formatted(home.table("session"), OWN_ID, row)));
     }
     sessionRows.clear();
   }
@@ -160,18 +165,6 @@ final class MysqlBranch extends Branch {
   @Override
   boolean isStreaming() throws SQLException {
     return lastUsed instanceof Statement last && !last.isClosed() && last.getFetchSize() != 0;
-  }
-
-  /** Runs an INSERT or a SELECT that finds its row only in the database with this identity. */
-  private void runMatching(String sql, String expected) throws SQLException {
-    String matches = " WHERE LEFT(SHA2(CONCAT(seed, DATABASE()), 256), 32) = '" + expected + "'";
-    try (Statement statement = lease.direct().createStatement()) {
-      boolean hasRows =
-          statement.execute(sql + " FROM covenant_identity" + (expected == null ? "" : matches));
-      if (hasRows ? !statement.getResultSet().next() : statement.getUpdateCount() != 1) {
-        throw wrongDatabase(null);
-      }
-    }
   }
 
   private String select(String sql) throws SQLException {
@@ -199,13 +192,12 @@ final class MysqlBranch extends Branch {
   private String insertKey(String key, String expected) throws SQLException {
     String text = "X'" + HexFormat.of().formatHex(key.getBytes(UTF_8)) + "'";
     try {
-      runMatching(
-          "INSERT INTO covenant_key (`key`, transaction_id) SELECT "
-              + text
-              + ", '"
-              + state.id
-              + "'",
-          expected);
+      String insert = "INSERT INTO %s (`key`, transaction_id) SELECT %s, '%s'";
+      MysqlHome.run(
+          this,
+          home ->
+              home.runMatching(
+                  this, insert.formatted(home.table("key"), text, state.id), expected));
       return null;
     } catch (SQLException e) {
       if (e.getErrorCode() != MysqlErrors.DUPLICATE) {
@@ -213,8 +205,10 @@ final class MysqlBranch extends Branch {
       }
     }
     // The failed INSERT holds a shared lock on the row, so it is still there.
-    return select(
-        "SELECT transaction_id FROM covenant_key WHERE `key` = " + text + " LOCK IN SHARE MODE");
+    String find = "SELECT transaction_id FROM %s WHERE `key` = %s LOCK IN SHARE MODE";
+    String[] earlier = {null};
+    MysqlHome.run(this, home -> earlier[0] = select(find.formatted(home.table("key"), text)));
+    return earlier[0];
   }
 
   /** A partial effect matters more than a failed statement, so it is looked for first. */
@@ -249,13 +243,15 @@ final class MysqlBranch extends Branch {
     XaId xaId = xaId();
     if (isReadOnly && !always) {
       // The server has refused every write, and would refuse the proof too.
-      runMatching("SELECT 1", identity);
+      MysqlHome.run(this, home -> home.runMatching(this, "SELECT 1", identity));
       end();
       return;
     }
     lastingChanges.dropTemporaryTables();
-    runMatching(
-        "INSERT INTO covenant_proof SELECT " + xaId.deadline() + ", '" + xaId + "'", identity);
+    String proof = " SELECT " + xaId.deadline() + ", '" + xaId + "'";
+    MysqlHome.run(
+        this,
+        home -> home.runMatching(this, "INSERT INTO " + home.table("proof") + proof, identity));
     end();
     mayBePrepared = true;
     run(

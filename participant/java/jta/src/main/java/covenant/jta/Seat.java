@@ -19,6 +19,14 @@ final class Seat {
   /** SQL has chosen its schema since the last setter, which must not be repeated then. */
   volatile boolean hasSchemaBySql;
 
+  /** The application's DataSource is running for it, or has set something on it. */
+  volatile boolean isBeingSetUp;
+
+  volatile boolean wasSetUp;
+
+  /** It stands for the transaction that the application takes it to be in. */
+  volatile Object turn = new Object();
+
   /** What it has set on the session that it has to itself. */
   private final Set<String> onOwn = new HashSet<>();
 

@@ -72,6 +72,10 @@ final class SettingTexts {
         || callsFunction(sql);
   }
 
+  static boolean isFollowed(String name) {
+    return POSTGRES_NAME.matcher(name).matches();
+  }
+
   static boolean callsFunction(String sql) {
     for (int at = sql.indexOf('_'); at >= 0; at = sql.indexOf('_', at + 1)) {
       if (sql.regionMatches(true, at - "set".length(), FUNCTION, 0, FUNCTION.length())) {
@@ -176,7 +180,7 @@ final class SettingTexts {
   }
 
   private void add(String name, boolean isLocal) {
-    if (POSTGRES_NAME.matcher(name).matches()) {
+    if (isFollowed(name)) {
       steps.add(new Step(isLocal ? Action.SET_LOCAL : Action.SET, name));
     }
   }

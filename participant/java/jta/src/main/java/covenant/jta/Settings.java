@@ -6,8 +6,10 @@ import java.sql.Connection;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
-import java.util.Comparator;
+import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.HexFormat;
+import java.util.List;
 import java.util.Map;
 
 /**
@@ -17,6 +19,19 @@ import java.util.Map;
 record Settings(Connection connection, boolean isMysql) {
   private static final String MYSQL_ROLE =
       "/*M! CONCAT('`', REPLACE( */ CURRENT_ROLE() /*M! , '`', '``'), '`') */";
+
+  private static final String SET = "set_config('%s', %s, %s)";
+  private static final String WITH_ROLE =
+      " FROM (SELECT current_setting('role') AS role OFFSET 0) before";
+
+  /**
+   * Leaves the current role if that loses no right. A login inherits the rights of its roles, but
+   * not that of a superuser.
+   */
+  private static final String STRONGER_ROLE =
+      "CASE WHEN current_setting('is_superuser') = 'off'"
+          + " AND pg_has_role(session_user, current_user, 'USAGE')"
+          + " THEN set_config('role', %s, true) END";
 
   static AbortedException refusal(String database, SQLException cause) {
     String why =
@@ -55,21 +70,48 @@ record Settings(Connection connection, boolean isMysql) {
 
   /** Only PostgreSQL has settings that end with the transaction. */
   void write(Map<String, String> values, boolean isLocal) throws SQLException {
-    // The role decides which schemas MySQL lets it use, and may lack a right in PostgreSQL.
-    Comparator<String> order = Comparator.comparing(name -> name.equals("role") != isMysql);
-    for (String name : values.keySet().stream().sorted().sorted(order).toList()) {
-      String value = values.get(name);
-      if (isMysql) {
-        writeMysql(name, value);
-      } else {
-        String text =
-            value == null
-                ? "null"
-                : "convert_from(decode('"
-                    + HexFormat.of().formatHex(value.getBytes(UTF_8))
-                    + "', 'hex'), 'UTF8')";
-        first("SELECT set_config('%s', %s, %s)".formatted(name, text, isLocal));
+    List<String> others =
+        values.keySet().stream().filter(one -> !one.equals("role")).sorted().toList();
+    boolean hasRole = values.containsKey("role");
+    if (isMysql) {
+      // The role decides which schemas it may use.
+      if (hasRole) {
+        writeMysql("role", values.get("role"));
       }
+      for (String name : others) {
+        writeMysql(name, values.get(name));
+      }
+    } else if (!values.isEmpty()) {
+      String role = hasRole ? postgresText(values.get("role")) : "role";
+      // Another login resets the role.
+      boolean keepsLogin = !values.containsKey("session_authorization");
+      List<String> calls = new ArrayList<>();
+      if (keepsLogin && !others.isEmpty()) {
+        calls.addAll(List.of(STRONGER_ROLE.formatted(role), STRONGER_ROLE.formatted("'none'")));
+      }
+      others.forEach(
+          name -> calls.add(SET.formatted(name, postgresText(values.get(name)), isLocal)));
+      if (keepsLogin || hasRole) {
+        calls.add(SET.formatted("role", role, isLocal || !hasRole));
+      }
+      first("SELECT " + String.join(", ", calls) + WITH_ROLE);
+    }
+  }
+
+  private static String postgresText(String value) {
+    String digits = value == null ? null : HexFormat.of().formatHex(value.getBytes(UTF_8));
+    return digits == null ? "null" : "convert_from(decode('" + digits + "', 'hex'), 'UTF8')";
+  }
+
+  /** The rows of a query with two columns. */
+  Map<String, String> pairs(String sql) throws SQLException {
+    try (Statement statement = Firewalls.beneath(connection).createStatement();
+        ResultSet row = statement.executeQuery(sql)) {
+      Map<String, String> pairs = new HashMap<>();
+      while (row.next()) {
+        pairs.put(row.getString(1), row.getString(2));
+      }
+      return pairs;
     }
   }
 

@@ -13,6 +13,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentSkipListMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Semaphore;
@@ -47,13 +48,18 @@ final class Setup {
   final String keysIn;
 
   final Limits limits;
+  final ConnectionSettings sharingRule;
+
+  /** The subjects that were warned of, because once is enough. */
+  final Set<String> warnings = ConcurrentHashMap.newKeySet();
 
   /** Null in production. */
   volatile TestMode testMode;
 
   final List<TransactionObserver> observers = new CopyOnWriteArrayList<>();
 
-  Setup(CovenantClient client, String keysIn, Limits limits) {
+  Setup(CovenantClient client, String keysIn, Limits limits, ConnectionSettings sharingRule) {
+    this.sharingRule = sharingRule;
     this.limits = limits;
     this.client = client;
     this.directory = new Directory(client, background, resources::containsKey);

@@ -8,12 +8,14 @@ import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
 import java.util.function.Predicate;
 
 /**
  * Lets each connection keep what it has set, while all share the session of one branch. What a
  * connection has not set stays shared. The caller holds {@link Branch#use}.
+ * docs/internals/tenants.md has the algorithm, which all libraries follow.
  */
 final class Sharing {
   /** One seat's value of one setting. */
@@ -59,9 +61,18 @@ final class Sharing {
   /** The seat that has lent its session, or null. */
   private Seat owner;
 
+  /** The seat that has what the DataSource has set on the session. */
+  private Seat first;
+
+  /** The settings that the DataSource has chosen for later seats. */
+  private final Set<String> hooked = new HashSet<>();
+
+  private final DeferredChecks checks;
+
   Sharing(Branch branch) {
     this.branch = branch;
     this.isMysql = branch instanceof MysqlBranch;
+    this.checks = new DeferredChecks(branch);
   }
 
   private Settings settings() {
@@ -69,13 +80,14 @@ final class Sharing {
   }
 
   void belongTo(Seat seat) {
-    owner = seat;
+    owner = first = seat;
     seat.onOwn().forEach(name -> actual.put(name, add(seat, name)));
     lasting.putAll(actual);
   }
 
   /** Gives the session a seat's settings, and saves those that its call will replace. */
   void before(Seat seat, List<Step> steps, String sql) throws SQLException {
+    first = first == null && !seat.isBeingSetUp ? seat : first;
     if (!chosen.containsKey(seat)) {
       seat.carried().forEach((name, value) -> know(add(seat, name), value));
     }
@@ -84,11 +96,17 @@ final class Sharing {
       return;
     }
     try {
+      checks.catchUp();
       if (chosen.containsKey(seat) && !mustPrecedeSnapshot(sql)) {
-        restore(seat);
+        sit(seat);
       }
       for (Step step : steps) {
         for (String name : namesOf(step)) {
+          if (seat.isBeingSetUp) {
+            seat.wasSetUp = true;
+            hook(name);
+          }
+          beforeChange(seat);
           save(name, seat, step.action() == Action.SET_LOCAL);
         }
       }
@@ -101,6 +119,71 @@ final class Sharing {
     }
   }
 
+  /**
+   * Gives a new seat what another connection of its DataSource has, unless a statement has set that
+   * for all. It returns whether the DataSource is seen to choose.
+   */
+  boolean beginWith(Seat seat, Map<String, String> origin, DeferredChecks.Actual session)
+      throws SQLException {
+    Map<String, String> now = lacksSnapshot() ? null : session.read();
+    Set<String> names = new HashSet<>(origin.keySet());
+    names.addAll(now == null ? hooked : now.keySet());
+    boolean chooses = false;
+    for (String name : names) {
+      boolean differs = now == null || !Objects.equals(now.get(name), origin.get(name));
+      if (hooked.contains(name) || (differs && !actual.containsKey(name))) {
+        hook(name);
+        seat.carry(name, origin.get(name));
+        chooses |= differs && now != null;
+      }
+    }
+    return chooses;
+  }
+
+  /** The first seat must get back what the DataSource has given it, and so must the pool. */
+  private void hook(String name) throws SQLException {
+    if (hooked.add(name) && !actual.containsKey(name)) {
+      base.put(name, read(name, false));
+      if (first != null) {
+        Change change = add(first, name);
+        change.value = base.get(name);
+        change.isRead = true;
+        actual.put(name, change);
+        lasting.put(name, change);
+      }
+    }
+  }
+
+  private void beforeChange(Seat seat) throws SQLException {
+    checks.beforeChange(seat.turn, !actual.isEmpty(), this::readActual);
+  }
+
+  private Map<String, String> readActual() throws SQLException {
+    Map<String, String> values = new HashMap<>();
+    for (Change change : actual.values()) {
+      if (!change.isRead) {
+        know(change, read(change.name, true));
+      }
+      values.put(change.name, change.value);
+    }
+    return values;
+  }
+
+  /** Learns from a statement that sets nothing. */
+  void ran(Seat seat, boolean isWrite) {
+    seat.hasWorked = true;
+    checks.ran(seat.turn, isWrite);
+  }
+
+  /** As {@link DeferredChecks#beforeCommit}. */
+  void beforeCommit() {
+    try {
+      checks.beforeCommit(this::readActual);
+    } catch (SQLException | RuntimeException e) {
+      throw branch.explain(e);
+    }
+  }
+
   private boolean lacksSnapshot() {
     return branch instanceof PostgresBranch postgres && !postgres.hasQuery;
   }
@@ -109,11 +192,12 @@ final class Sharing {
     return lacksSnapshot() && sql != null && sql.matches("(?i)\\s*SET\\s[^;]*;?\\s*");
   }
 
-  private void restore(Seat seat) throws SQLException {
+  private void sit(Seat seat) throws SQLException {
     Map<String, String> wrong = new HashMap<>();
     Map<String, Change> wanted = chosen.get(seat);
     for (Change change : wanted.values()) {
       if (actual.get(change.name) != change) {
+        beforeChange(seat);
         save(change.name, seat, !isMysql);
         wrong.put(change.name, valueOf(change));
       }
@@ -196,18 +280,19 @@ final class Sharing {
 
   /** A seat's rollback undoes only its own changes. */
   void rolledBack(Object key, Seat by) {
-    returnTo(marks.get(key), change -> change.seat == by);
+    undone(marks.get(key), change -> change.seat == by);
   }
 
   /** Nobody would set up a connection again that was taken in the child, so that part stays. */
   void childAborted(int depth) {
-    returnTo(marks.get(depth), change -> change.setUpIn == null || change.setUpIn.depth < depth);
+    undone(marks.get(depth), change -> change.setUpIn == null || change.setUpIn.depth < depth);
   }
 
-  private void returnTo(Mark mark, Predicate<Change> isUndone) {
+  private void undone(Mark mark, Predicate<Change> isUndone) {
     if (mark == null) {
       return;
     }
+    checks.undone();
     actual = new HashMap<>(mark.actual);
     lasting = new HashMap<>(mark.lasting);
     for (Map<String, Change> changes : chosen.values()) {
@@ -227,7 +312,7 @@ final class Sharing {
    */
   void end(boolean hasRolledBack) throws SQLException {
     if (hasRolledBack && !isMysql) {
-      returnTo(new Mark(0, Map.of(), Map.of()), change -> change.setUpIn == null);
+      undone(new Mark(0, Map.of(), Map.of()), change -> change.setUpIn == null);
       return;
     }
     Map<String, String> wrong = new HashMap<>();

@@ -77,6 +77,7 @@ public final class CovenantAutoConfiguration {
       Environment environment,
       ConfigurableListableBeanFactory beans) {
     Covenant.Builder builder = Covenant.builder(client).keysIn(properties.keysIn());
+    builder.connectionSettings(Wiring.of(environment).connectionSettings());
     // The defaults apply only to global transactions, and a given value applies to all.
     if (Binder.get(environment).bind("covenant.timeout", String.class).isBound()) {
       builder.timeout(properties.timeout());

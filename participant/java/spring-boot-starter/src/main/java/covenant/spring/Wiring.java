@@ -1,5 +1,6 @@
 package covenant.spring;
 
+import covenant.jta.ConnectionSettings;
 import java.util.Map;
 import java.util.Set;
 import org.springframework.boot.context.properties.ConfigurationProperties;
@@ -24,6 +25,9 @@ import org.springframework.core.env.Environment;
  * @param broker A name for the JMS broker that Spring Boot configures, which then takes part
  *     through XA. All replicas must give the same one.
  * @param brokerPool Settings of the broker's JmsPoolXAConnectionFactory, such as max-connections.
+ * @param connectionSettings With 'separate', each connection of a transaction keeps the schema,
+ *     role and variables that it has set. 'strict' also refuses a commit whose deferred triggers
+ *     cannot get them. With 'shared', what any connection sets holds for all.
  */
 @ConfigurationProperties(CovenantProperties.PREFIX)
 record Wiring(
@@ -34,7 +38,8 @@ record Wiring(
     @DefaultValue Set<String> routers,
     @DefaultValue Set<String> xa,
     String broker,
-    Map<String, String> brokerPool) {
+    Map<String, String> brokerPool,
+    @DefaultValue("separate") ConnectionSettings connectionSettings) {
   static Wiring of(Environment environment) {
     return Binder.get(environment).bindOrCreate(CovenantProperties.PREFIX, Wiring.class);
   }

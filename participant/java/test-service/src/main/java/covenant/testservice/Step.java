@@ -5,13 +5,14 @@ import com.fasterxml.jackson.annotation.JsonProperty;
 import java.util.List;
 
 /**
- * One step of a request. Exactly one of sql, call, nested, parallel, emit, operation, wait and fail
- * is set.
+ * One step of a request. Exactly one of sql, session, call, nested, parallel, emit, operation, wait
+ * and fail is set.
  */
 @JsonInclude(JsonInclude.Include.NON_NULL)
 record Step(
     String sql,
     String on,
+    String session,
     String call,
     String read,
     Integer pad,

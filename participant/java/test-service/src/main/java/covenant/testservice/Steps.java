@@ -9,6 +9,8 @@ import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.io.Writer;
 import java.net.URI;
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Base64;
 import java.util.List;
@@ -21,6 +23,7 @@ import org.springframework.core.task.SimpleAsyncTaskExecutor;
 import org.springframework.http.MediaType;
 import org.springframework.http.client.SimpleClientHttpRequestFactory;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.SingleConnectionDataSource;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.util.function.SingletonSupplier;
 import org.springframework.web.client.RestClient;
@@ -105,9 +108,20 @@ class Steps {
             });
   }
 
+  private void runOnOwnConnection(Step step) {
+    try (Connection connection = covenant.dataSource(step.session()).getConnection()) {
+      var jdbc = new JdbcTemplate(new SingleConnectionDataSource(connection, true));
+      step.inner().forEach(one -> jdbc.execute(one.sql()));
+    } catch (SQLException e) {
+      throw new IllegalStateException(e);
+    }
+  }
+
   private void run(Step step) {
     if (step.sql() != null) {
       new JdbcTemplate(covenant.dataSource(step.on())).execute(step.sql());
+    } else if (step.session() != null) {
+      runOnOwnConnection(step);
     } else if (step.call() != null) {
       call(step);
     } else if (step.nested() != null) {

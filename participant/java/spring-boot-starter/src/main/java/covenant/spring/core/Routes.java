@@ -40,7 +40,12 @@ public final class Routes {
   public static boolean isPool(DataSource source) {
     Object pool = HAS_DYNAMIC ? DynamicRouter.withoutWrapper(plain(source)) : plain(source);
     return Stream.<Class<?>>iterate(pool.getClass(), Objects::nonNull, Class::getSuperclass)
-        .anyMatch(type -> POOLS.stream().anyMatch(type.getName()::startsWith));
+        .anyMatch(Routes::isPool);
+  }
+
+  /** Whether this very class is one of a known pool or driver. */
+  public static boolean isPool(Class<?> type) {
+    return POOLS.stream().anyMatch(type.getName()::startsWith);
   }
 
   /**

@@ -8,6 +8,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.function.Predicate;
+import javax.sql.DataSource;
 import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
@@ -41,6 +42,11 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
             || Part.all().anyMatch(part -> holds(part.holder, isIt)))) {
       owed.pay();
     }
+  }
+
+  @Override
+  public SetUp setUpOf(DataSource pool) {
+    return PoolSetUp.of(pool);
   }
 
   static void begin(Owner owner, Runnable step) {

@@ -1,0 +1,74 @@
+package covenant.jta;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.net.URLDecoder;
+import java.sql.SQLException;
+import java.sql.Statement;
+import java.util.HexFormat;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+
+/**
+ * The database in which a branch looks for the agent's tables.
+ *
+ * @param name null for the one that the session has selected
+ */
+record MysqlHome(String name) {
+  static final MysqlHome SELECTED = new MysqlHome(null);
+
+  private static final Pattern IN_URL = Pattern.compile("//[^/?]*/([^?]+)");
+
+  /** Statements on the agent's tables. */
+  interface Step {
+    void runIn(MysqlHome home) throws SQLException;
+  }
+
+  /** If a tenant's database is selected, it runs the step again in that of the pool's URL. */
+  static void run(Branch branch, Step step) throws SQLException {
+    MysqlHome known = branch.source.home;
+    try {
+      step.runIn(known);
+    } catch (SQLException | AbortedException e) {
+      MysqlHome ofUrl = isElsewhere(e) ? of(branch.connection().getMetaData().getURL()) : known;
+      if (ofUrl.equals(known)) {
+        throw e;
+      }
+      step.runIn(ofUrl);
+      branch.source.home = ofUrl;
+    }
+  }
+
+  private static boolean isElsewhere(Exception error) {
+    return error instanceof SQLException sql
+        ? MysqlErrors.NO_TABLE.contains(sql.getErrorCode())
+            || MysqlErrors.DENIED.contains(sql.getErrorCode())
+        : ((AbortedException) error).code().equals("WRONG_DATABASE");
+  }
+
+  private static MysqlHome of(String url) {
+    Matcher found = IN_URL.matcher(String.valueOf(url));
+    return found.find()
+        ? new MysqlHome(URLDecoder.decode(found.group(1).replace("+", "%2B"), UTF_8))
+        : SELECTED;
+  }
+
+  String table(String table) {
+    return (name == null ? "" : "`" + name.replace("`", "``") + "`.") + "covenant_" + table;
+  }
+
+  /** Runs an INSERT or a SELECT that finds its row only with this identity. Null matches any. */
+  void runMatching(Branch branch, String sql, String identity) throws SQLException {
+    String database =
+        name == null ? "DATABASE()" : "X'" + HexFormat.of().formatHex(name.getBytes(UTF_8)) + "'";
+    String matches =
+        " WHERE LEFT(SHA2(CONCAT(seed, %s), 256), 32) = '%s'".formatted(database, identity);
+    try (Statement statement = branch.lease.direct().createStatement()) {
+      boolean hasRows =
+          statement.execute(sql + " FROM " + table("identity") + (identity == null ? "" : matches));
+      if (hasRows ? !statement.getResultSet().next() : statement.getUpdateCount() != 1) {
+        throw branch.wrongDatabase(null);
+      }
+    }
+  }
+}
