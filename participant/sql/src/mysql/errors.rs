@@ -53,6 +53,11 @@ pub(super) fn failure(database: &str, error: mysql_async::Error) -> Error {
     }
 }
 
+/// Whether the agent's tables may be in another database than the selected one.
+pub(super) fn is_elsewhere(error: &mysql_async::Error) -> bool {
+    code(error).is_some_and(|code| NOT_THE_AGENTS.contains(&code) || DENIED.contains(&code))
+}
+
 /// Explains the error of one of the library's statements.
 pub(super) fn own_failure(database: &str, error: mysql_async::Error) -> Error {
     match code(&error) {

@@ -12,7 +12,8 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 
 use super::errors::{
-    DUPLICATE_KEY, ROLLED_BACK, UNKNOWN_XID, code, describe, failure, harm, is_conflict, own_failure,
+    DUPLICATE_KEY, ROLLED_BACK, UNKNOWN_XID, code, describe, failure, harm, is_conflict, is_elsewhere,
+    own_failure,
 };
 use super::temporary::Statements;
 use crate::Error;
@@ -54,11 +55,16 @@ impl Pool for mysql_async::Pool {
                 is_limited: false,
                 is_announced: false,
                 has_fences: None,
+                home: None,
                 statements: Statements::default(),
             };
-            let (limits, row) = (session.limits(), session.row());
-            let sql = format!("{limits}XA START {}{row}", session.xid);
-            session.run(sql).await?;
+            let start = format!("{}XA START {}", session.limits(), session.xid);
+            // The row comes last, so the branch has begun if that fails.
+            let with_row = |session: &mut MySqlSession| match session.home {
+                None => format!("{start}{}", session.row()),
+                Some(_) => format!("DO 0{}", session.row()),
+            };
+            session.run(with_row).await?;
             Ok(Box::new(session) as Box<dyn Session>)
         })
     }
@@ -90,6 +96,8 @@ pub(super) struct MySqlSession {
     is_late: bool,
     /// Whether [`Self::fences`] were inserted, once that was tried.
     has_fences: Option<bool>,
+    /// The database with the agent's tables, once that is known not to be the selected one.
+    home: Option<String>,
     statements: Statements,
 }
 
@@ -127,11 +135,14 @@ impl MySqlSession {
             return Ok(());
         }
         let [below, above] = self.fences();
-        let insert = format!(
-            "INSERT INTO covenant_session SELECT CONNECTION_ID(), x FROM (SELECT '{below}' AS x UNION SELECT '{above}') AS f \
-             WHERE VERSION() NOT LIKE '%MariaDB%'"
-        );
-        self.has_fences = Some(match self.conn().query_drop(insert).await {
+        let insert = |session: &mut Self| {
+            format!(
+                "INSERT INTO {} SELECT CONNECTION_ID(), x FROM (SELECT '{below}' AS x UNION SELECT '{above}') AS f \
+                 WHERE VERSION() NOT LIKE '%MariaDB%'",
+                session.table("session")
+            )
+        };
+        self.has_fences = Some(match self.at_home(insert, &mut false).await {
             Ok(()) => self.conn().affected_rows() > 0,
             Err(error) if code(&error).is_some() && !is_conflict(&error) => false,
             Err(error) => return Err(failure(&self.plan.database, error)),
@@ -152,9 +163,10 @@ impl MySqlSession {
             .fences()
             .into_iter()
             .filter(|_| self.has_fences == Some(true));
+        let table = self.table("session");
         let delete = |id| {
             format!(
-                "DELETE s FROM covenant_session AS s FORCE INDEX (PRIMARY) WHERE connection_id = {OWN_ID} AND xa_id = '{id}'; "
+                "DELETE {table} FROM {table} FORCE INDEX (PRIMARY) WHERE connection_id = {OWN_ID} AND xa_id = '{id}'; "
             )
         };
         fences
@@ -163,8 +175,34 @@ impl MySqlSession {
             .collect()
     }
 
-    async fn run(&mut self, sql: String) -> Result<(), Error> {
-        let result = self.conn().query_drop(sql).await;
+    fn table(&self, name: &str) -> String {
+        match &self.home {
+            Some(home) => format!("`{}`.covenant_{name}", home.replace('`', "``")),
+            None => format!("covenant_{name}"),
+        }
+    }
+
+    /// Runs statements on the agent's tables. If a tenant's database is selected, it runs them again in that of the pool.
+    async fn at_home(
+        &mut self,
+        mut sql: impl FnMut(&mut Self) -> String + Send,
+        has_warned: &mut bool,
+    ) -> mysql_async::Result<()> {
+        loop {
+            let sql = sql(self);
+            let result = watch_warnings(self.conn(), sql, has_warned).await;
+            if self.home.is_some() || !result.as_ref().is_err_and(is_elsewhere) {
+                return result;
+            }
+            self.home = self.conn().opts().db_name().map(str::to_owned);
+            if self.home.is_none() {
+                return result;
+            }
+        }
+    }
+
+    async fn run(&mut self, sql: impl FnMut(&mut Self) -> String + Send) -> Result<(), Error> {
+        let result = self.at_home(sql, &mut false).await;
         result.map_err(|error| own_failure(&self.plan.database, error))
     }
 
@@ -208,30 +246,39 @@ impl MySqlSession {
             return String::new();
         }
         format!(
-            "; INSERT IGNORE INTO covenant_session VALUES ({NOTED_ID}, '{}')",
+            "; INSERT IGNORE INTO {} VALUES ({NOTED_ID}, '{}')",
+            self.table("session"),
             self.plan.id
         )
     }
 
     /// An expression with this text in the agent's database. In any other it is NULL, which no column accepts.
     fn if_matches(&self, text: &str) -> String {
+        let database = match &self.home {
+            Some(home) => format!(
+                "X'{}'",
+                String::from_iter(home.bytes().map(|byte| format!("{byte:02x}")))
+            ),
+            None => "DATABASE()".to_owned(),
+        };
         let matches =
-            |identity| format!(" WHERE LEFT(SHA2(CONCAT(seed, DATABASE()), 256), 32) = '{identity:032x}'");
+            |identity| format!(" WHERE LEFT(SHA2(CONCAT(seed, {database}), 256), 32) = '{identity:032x}'");
         format!(
-            "(SELECT '{text}' FROM covenant_identity{})",
+            "(SELECT '{text}' FROM {}{})",
+            self.table("identity"),
             self.plan.identity.map(matches).unwrap_or_default()
         )
     }
 
     /// Checks the tables that were changed, and runs more statements in the same round trip, whatever the check finds.
     /// Returns whether temporary tables have explained a warning.
-    async fn check_and(&mut self, more: &str) -> Result<bool, Error> {
-        let sql = format!(
-            "{}SAVEPOINT covenant; ROLLBACK TO covenant; SHOW WARNINGS{more}",
-            self.delete_rows()
-        );
+    async fn check_and(&mut self, more: fn(&Self) -> String) -> Result<bool, Error> {
+        let sql = |session: &mut Self| {
+            let (deletions, more) = (session.delete_rows(), more(session));
+            format!("{deletions}SAVEPOINT covenant; ROLLBACK TO covenant; SHOW WARNINGS{more}")
+        };
         let mut has_warned = false;
-        let result = watch_warnings(self.conn(), sql, &mut has_warned).await;
+        let result = self.at_home(sql, &mut has_warned).await;
         if let Some(lasting) = self.lasting_change(has_warned).await {
             return Err(lasting);
         }
@@ -250,21 +297,27 @@ impl MySqlSession {
         })
     }
 
-    async fn try_prepare(&mut self) -> Result<(), Error> {
+    /// Further statements that prove and prepare the branch.
+    fn preparing(&self) -> String {
         let (id, xid, restore) = (&self.plan.id, &self.xid, self.restore());
         let (deadline, name) = (id.branch.deadline, self.if_matches(&id.to_string()));
-        let prepare = format!(
-            "INSERT INTO covenant_proof VALUES ({deadline}, {name}); \
-             XA END {xid}; /*M! SET STATEMENT pseudo_slave_mode = 1 FOR */ XA PREPARE {xid}{restore}"
-        );
+        format!(
+            "; INSERT INTO {} VALUES ({deadline}, {name}); \
+             XA END {xid}; /*M! SET STATEMENT pseudo_slave_mode = 1 FOR */ XA PREPARE {xid}{restore}",
+            self.table("proof")
+        )
+    }
+
+    async fn try_prepare(&mut self) -> Result<(), Error> {
         if self.statements.may_have_temporary_tables() {
-            let drops = match self.check_and("").await? {
+            let drops = match self.check_and(|_| String::new()).await? {
                 true => self.statements.drops(&self.plan.database)?,
                 false => String::new(),
             };
-            self.run(drops + &prepare).await?;
+            self.run(|session| format!("{drops}DO 0{}", session.preparing()))
+                .await?;
         } else {
-            self.check_and(&format!("; {prepare}")).await?;
+            self.check_and(Self::preparing).await?;
         }
         let status = self.conn().last_ok_packet().map(|ok| ok.status_flags());
         if status.is_none_or(|status| status.contains(StatusFlags::SERVER_STATUS_IN_TRANS)) {
@@ -308,8 +361,8 @@ impl Session for MySqlSession {
             if !self.plan.is_global || self.is_announced && !(has_rolled_back && self.is_late) {
                 return Ok(());
             }
-            let sql = self.limits().trim_end_matches("; ").to_owned() + &self.row();
-            self.run(sql).await
+            self.run(|session| session.limits().trim_end_matches("; ").to_owned() + &session.row())
+                .await
         })
     }
 
@@ -327,19 +380,29 @@ impl Session for MySqlSession {
 
     fn claim<'a>(&'a mut self, key: &'a str, wait: Duration) -> BoxFuture<'a, Result<Option<String>, Error>> {
         Box::pin(async move {
-            let id = self.if_matches(self.plan.transaction_id());
             // The claim is the first statement, so going back to the session's timeouts and the plan's loses nothing.
             let (lower, limits) = (self.lower(Some(wait)), self.limits());
-            let insert = format!(
-                "{lower}INSERT INTO covenant_key (`key`, transaction_id) VALUES (X'{key}', {id}){RESTORE}; {limits}"
-            );
-            let result = self.conn().query_drop(insert.trim_end_matches("; ")).await;
+            // A second try must not save the lowered timeouts as the session's own.
+            let mut lower = Some(lower);
+            let insert = |session: &mut Self| {
+                let (table, id) = (
+                    session.table("key"),
+                    session.if_matches(session.plan.transaction_id()),
+                );
+                let lower = lower.take().unwrap_or_default();
+                let sql = format!(
+                    "{lower}INSERT INTO {table} (`key`, transaction_id) VALUES (X'{key}', {id}){RESTORE}; {limits}"
+                );
+                sql.trim_end_matches("; ").to_owned()
+            };
+            let result = self.at_home(insert, &mut false).await;
             match result {
                 Ok(()) => Ok(None),
                 Err(error) if code(&error) == Some(DUPLICATE_KEY) => {
                     // A locking read sees the row even if it is younger than this transaction's snapshot.
                     let select = format!(
-                        "SELECT transaction_id FROM covenant_key WHERE `key` = X'{key}' LOCK IN SHARE MODE"
+                        "SELECT transaction_id FROM {} WHERE `key` = X'{key}' LOCK IN SHARE MODE",
+                        self.table("key")
                     );
                     let earlier = self.conn().query_first(select).await;
                     let earlier = earlier.map_err(|error| own_failure(&self.plan.database, error))?;
@@ -377,9 +440,9 @@ impl Session for MySqlSession {
     fn commit(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
             let checked = match self.delete_rows() {
-                _ if self.plan.is_global => self.check_and("").await.map(drop),
+                _ if self.plan.is_global => self.check_and(|_| String::new()).await.map(drop),
                 delete if delete.is_empty() => Ok(()),
-                delete => self.run(delete + "DO 0").await,
+                _ => self.run(|session| session.delete_rows() + "DO 0").await,
             };
             if let Err(error) = checked {
                 self.leave().await;
