@@ -81,6 +81,12 @@ impl Script {
         self.step(json!({"sql": sql, "on": database}))
     }
 
+    /// Executes statements on a connection of their own, in a transaction of the framework if that has any.
+    pub(crate) fn session(self, database: &str, statements: &[&str]) -> Self {
+        let steps = Vec::from_iter(statements.iter().map(|sql| json!({"sql": sql})));
+        self.step(json!({"session": database, "steps": steps}))
+    }
+
     pub(crate) fn insert(self, database: &str, label: &str) -> Self {
         self.sql(database, &format!("INSERT INTO effect VALUES ('{label}')"))
     }

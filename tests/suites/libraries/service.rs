@@ -1,7 +1,8 @@
 //! Starts a library's test service, and sends it scripts.
 //!
 //! A service reads `COVENANT_ENDPOINT`, `ORDERS_URL`, `STOCK_URL` and `LISTEN` from its environment, and keeps its keys in
-//! "orders". It serves requests concurrently, and answers `GET /ready` with 200 once it can serve.
+//! "orders". `CONNECTION_SETTINGS` is the library's option of that name, and only with it the service needs to take the step
+//! `session`. It serves requests concurrently, and answers `GET /ready` with 200 once it can serve.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -100,11 +101,32 @@ impl Service {
         language: Language,
         line: Proxy,
         other: Option<SocketAddr>,
+        urls: [String; 2],
+    ) -> Result<Self> {
+        Self::spawn(language.command().await?, line, other, urls).await
+    }
+
+    /// Like [`Service::start`], with this value of `connection_settings` and this URL of "orders".
+    pub(crate) async fn start_with_sessions(
+        language: Language,
+        databases: &Databases,
+        choice: &str,
+        orders: String,
+    ) -> Result<Self> {
+        let line = Proxy::start(databases.coordinator.launch().address()).await?;
+        let command = language.command().await?.env("CONNECTION_SETTINGS", choice);
+        Self::spawn(command, line, None, [orders, databases.stock.url()]).await
+    }
+
+    async fn spawn(
+        command: Cmd,
+        line: Proxy,
+        other: Option<SocketAddr>,
         [orders, stock]: [String; 2],
     ) -> Result<Self> {
         let other = other.map(|other| format!("http://{other},")).unwrap_or_default();
         let (address, port) = free_port()?;
-        let mut process = (language.command().await?)
+        let mut process = command
             .env("COVENANT_ENDPOINT", other + &line.url())
             .env("ORDERS_URL", orders)
             .env("STOCK_URL", stock)

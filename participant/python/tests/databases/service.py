@@ -14,6 +14,7 @@ from wsgiref.simple_server import WSGIServer, make_server
 import httpx
 import sqlalchemy
 from psycopg_pool import ConnectionPool
+from sqlalchemy.orm import Session
 
 from covenant_sql import Covenant, Deadlock, Heuristic, Transaction, Unknown, effect_of, reason_of
 from covenant_sql.httpx import Transport
@@ -23,14 +24,16 @@ WAIT_TIMEOUT_S = 60
 POOL_SIZE = 16
 OUTCOMES: dict[type, str] = {Unknown: "unknown", Heuristic: "heuristic", Deadlock: "deadlock"}
 
-covenant = Covenant(
-    os.environ["COVENANT_ENDPOINT"],
-    databases={
-        "orders": ConnectionPool(os.environ["ORDERS_URL"], min_size=2, max_size=POOL_SIZE, open=True),
-        "stock": sqlalchemy.create_engine(os.environ["STOCK_URL"].replace(":", "+pymysql:", 1), pool_size=POOL_SIZE),
-    },
-    keys_in="orders",
-)
+SETTINGS, ORDERS_URL = os.getenv("CONNECTION_SETTINGS"), os.environ["ORDERS_URL"]
+
+# Only an engine has sessions.
+pools: dict[str, Any] = {
+    "orders": sqlalchemy.create_engine(ORDERS_URL.replace("postgres:", "postgresql+psycopg:"))
+    if SETTINGS
+    else ConnectionPool(ORDERS_URL, min_size=2, max_size=POOL_SIZE, open=True),
+    "stock": sqlalchemy.create_engine(os.environ["STOCK_URL"].replace(":", "+pymysql:", 1), pool_size=POOL_SIZE),
+}
+covenant = Covenant(os.environ["COVENANT_ENDPOINT"], pools, keys_in="orders", connection_settings=SETTINGS)
 services = httpx.Client(transport=Transport(), timeout=WAIT_TIMEOUT_S)
 plain = httpx.Client(trust_env=False, timeout=WAIT_TIMEOUT_S)
 
@@ -39,6 +42,10 @@ def take(tx: Transaction, step: dict[str, Any]) -> None:
     if "sql" in step:
         if (cursor := tx.connection(step["on"]).execute(step["sql"])).description:
             cursor.fetchall()
+    elif "session" in step:
+        with Session(pools[step["session"]]) as session, session.begin():
+            for one in step["steps"]:
+                session.connection().exec_driver_sql(one["sql"])
     elif "call" in step:
         with services.stream("POST", step["call"], json={"steps": step["steps"], "pad": step.get("pad")}) as response:
             response.raise_for_status()

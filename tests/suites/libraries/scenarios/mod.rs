@@ -16,6 +16,7 @@ mod nested;
 mod readers;
 mod settings;
 mod single;
+mod tenants;
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -100,6 +101,7 @@ const SCENARIOS: &[(&str, Scenario)] = named![
     mysql::a_temporary_table_is_no_partial_effect,
     mysql::a_snapshot_conflict_is_repeated_although_it_was_caught,
     mysql::error_4031_ends_a_connection_only_in_mysql,
+    tenants::a_tenant_with_its_own_database_commits,
     calls::a_called_service_commits_with_its_caller,
     calls::a_called_service_fails_alone,
     calls::a_failed_caller_undoes_the_called_service,
@@ -128,9 +130,15 @@ const SCENARIOS: &[(&str, Scenario)] = named![
     losses::a_free_key_is_no_proof_of_an_abort,
 ];
 
-/// A library plays one of these two, by whether it sees PostgreSQL's warnings.
-const WITH_WARNINGS: &[(&str, Scenario)] = named![single::a_cancelled_wait_for_a_standby_is_no_success,];
-const WITHOUT_WARNINGS: &[(&str, Scenario)] =
+/// Rust's driver shows no warning of PostgreSQL, and its library has one connection for each database.
+const NOT_FOR_RUST: &[(&str, Scenario)] = named![
+    single::a_cancelled_wait_for_a_standby_is_no_success,
+    tenants::only_a_program_that_changes_a_setting_pays,
+    tenants::a_deferred_trigger_sees_the_settings_of_its_statements,
+    tenants::a_strict_block_refuses_a_trigger_with_two_tenants,
+    tenants::a_shared_block_is_one_session,
+];
+const ONLY_FOR_RUST: &[(&str, Scenario)] =
     named![single::without_warnings_a_cancelled_wait_for_a_standby_passes_for_a_success,];
 
 /// The servers, and two replicas of one language's service.
@@ -146,8 +154,8 @@ async fn play(language: Language) -> Result<()> {
     let wanted = std::env::var("SCENARIO").unwrap_or_default();
     let is_wanted = |name: &str| wanted.split(',').any(|part| name.contains(part.trim()));
     let (own, mut never_reported) = match language {
-        Language::Rust => (WITHOUT_WARNINGS, vec!["NOT_REPLICATED"]),
-        _ => (WITH_WARNINGS, Vec::new()),
+        Language::Rust => (ONLY_FOR_RUST, vec!["NOT_REPLICATED"]),
+        _ => (NOT_FOR_RUST, Vec::new()),
     };
     let chosen = Vec::from_iter(own.iter().chain(SCENARIOS).filter(|(name, _)| is_wanted(name)));
     ensure!(!chosen.is_empty(), "no scenario's name contains {wanted:?}");

@@ -1,0 +1,218 @@
+//! The rules of docs/internals/tenants.md. Each library's own tests have its pools' hooks, which differ too much.
+
+use covenant_tests::databases::{Database, ORDERS, STOCK, USER};
+use covenant_tests::prelude::*;
+
+use super::Stage;
+use crate::script::{Script, only, write};
+use crate::service::Service;
+use crate::wire::Wire;
+
+/// `a` and `b` have deferred triggers that note their settings, and `plain` has only a deferred foreign key.
+const BOOKS: &str = "DROP SCHEMA IF EXISTS books CASCADE; CREATE SCHEMA books;
+    CREATE TABLE books.seen (line text); CREATE TABLE books.a (); CREATE TABLE books.b ();
+    CREATE TABLE books.plain (id int PRIMARY KEY DEFAULT random() * 1e9, parent int REFERENCES books.plain INITIALLY DEFERRED);
+    CREATE FUNCTION books.note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        INSERT INTO books.seen VALUES (concat_ws(' ', TG_NAME, nullif(current_setting('app.tenant', true), ''),
+            nullif(current_user, session_user)));
+        RETURN NULL;
+    END $$;
+    CREATE CONSTRAINT TRIGGER a AFTER INSERT ON books.a INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION books.note();
+    CREATE CONSTRAINT TRIGGER b AFTER INSERT ON books.b INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION books.note();
+    GRANT USAGE ON SCHEMA books TO PUBLIC; GRANT ALL ON ALL TABLES IN SCHEMA books TO PUBLIC";
+const A: &str = "INSERT INTO books.a DEFAULT VALUES";
+const B: &str = "INSERT INTO books.b DEFAULT VALUES";
+const PLAIN: &str = "INSERT INTO books.plain DEFAULT VALUES";
+const LOOK: &str = "INSERT INTO books.seen VALUES (concat('look ', current_setting('app.tenant', true)))";
+const RED: &str = "SET LOCAL app.tenant = 'red'";
+const BLUE: &str = "SELECT set_config('app.tenant', 'blue', true)";
+/// In Java, a connection shares what it has not set.
+const NOBODY: &str = "SET LOCAL app.tenant = ''";
+const WEAK: &str = "SET LOCAL ROLE pg_read_all_stats";
+const OWN_ROLE: &str = "SET LOCAL ROLE NONE";
+const MIXED: &str = "runs with one value of app.tenant";
+
+fn sessions(start: Script, all: &[&[&str]]) -> Script {
+    all.iter().fold(start, |script, one| script.session(ORDERS, one))
+}
+
+async fn start(stage: &Stage, choice: &str, orders: String) -> Result<Service> {
+    stage.shop.databases.orders.run(BOOKS).await?;
+    Service::start_with_sessions(stage.language, &stage.shop.databases, choice, orders).await
+}
+
+async fn has_seen(orders: &Database, expected: &[&str]) -> Result<()> {
+    let mut seen = orders
+        .rows("DELETE FROM books.seen RETURNING line")
+        .await?
+        .concat();
+    seen.sort();
+    ensure!(
+        seen == expected,
+        "the statements saw {seen:?}, and not {expected:?}"
+    );
+    Ok(())
+}
+
+fn count_in_log(service: &Service, text: &str) -> usize {
+    format!("{:?} {:?}", service.process.stdout(), service.process.stderr())
+        .matches(text)
+        .count()
+}
+
+pub(super) async fn only_a_program_that_changes_a_setting_pays(stage: &mut Stage) -> Result<()> {
+    let (orders, mut wire) = (stage.shop.databases.orders.clone(), Wire::default());
+    let service = start(stage, "separate", wire.connect(&orders).await?).await?;
+    let catalogs = "SELECT ON pg_proc, pg_policy, pg_constraint";
+    orders.admin(&format!("REVOKE {catalogs} FROM PUBLIC")).await?;
+    // A pool and a driver ask their own questions when they connect.
+    wire.settles(async || {
+        let script = sessions(Script::default(), &[&[PLAIN], &[PLAIN], &[PLAIN]]);
+        service.run(&script.default_timeout()).is("committed").await?;
+        let sent = wire.take();
+        ensure!(
+            !sent.contains("SELECT") && !sent.contains("SHOW"),
+            "it sent {sent}"
+        );
+        Ok(())
+    })
+    .await?;
+    // One that does needs no right on the catalogs either.
+    let script = sessions(Script::default(), &[&[RED, LOOK], &[BLUE, LOOK]]);
+    service.run(&script).is("committed").await?;
+    has_seen(&orders, &["look blue", "look red"]).await?;
+    orders.admin(&format!("GRANT {catalogs} TO PUBLIC")).await?;
+
+    // The library takes no snapshot before the application has chosen its level.
+    let level = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ";
+    let early = [RED, "SET work_mem = '5MB'", level, LOOK, "RESET work_mem"];
+    let script = early
+        .iter()
+        .fold(Script::default(), |script, sql| script.sql(ORDERS, sql));
+    service.run(&script).is("committed").await?;
+    has_seen(&orders, &["look red"]).await
+}
+
+pub(super) async fn a_deferred_trigger_sees_the_settings_of_its_statements(stage: &mut Stage) -> Result<()> {
+    let orders = stage.shop.databases.orders.clone();
+    let service = start(stage, "separate", orders.url()).await?;
+    let cases: [(&[&[&str]], &[&str]); 6] = [
+        (&[&[RED, A], &[NOBODY, PLAIN]], &["a red"]),
+        (&[&[NOBODY, A], &[RED, PLAIN]], &["a"]),
+        (
+            &[&[RED, A], &[NOBODY, PLAIN], &[RED, A], &[BLUE, PLAIN]],
+            &["a red", "a red"],
+        ),
+        (&[&[RED, A], &[BLUE, B], &[NOBODY, PLAIN]], &["a red", "b blue"]),
+        (
+            &[&[RED, WEAK, A], &[OWN_ROLE, BLUE, B]],
+            &["a red pg_read_all_stats", "b blue"],
+        ),
+        // As without Covenant, a session's triggers have the settings of its end.
+        (&[&[A, RED], &[BLUE, PLAIN]], &["a red"]),
+    ];
+    for (all, expected) in cases {
+        for start in [Script::default(), only(STOCK, "deferred")] {
+            service.run(&sessions(start, all)).is("committed").await?;
+            has_seen(&orders, expected).await?;
+        }
+        stage.shop.expect_in(STOCK, "deferred");
+    }
+
+    // The rows of an aborted child cause nothing.
+    let child = sessions(Script::default(), &[&[BLUE, A], &[NOBODY, A]]).fail();
+    let script = sessions(Script::default(), &[&[RED, A], &[NOBODY, PLAIN]]).nested("child", child);
+    service
+        .run(&sessions(script.swallowed(), &[&[NOBODY, PLAIN]]))
+        .is("committed")
+        .await?;
+    has_seen(&orders, &["a red"]).await?;
+
+    // Only a superuser may change this setting, and so undo it.
+    let (on, off) = ("SET LOCAL log_temp_files = 5", "SET LOCAL log_temp_files = 6");
+    orders.admin(&format!("ALTER ROLE {USER} SUPERUSER")).await?;
+    let script = sessions(
+        Script::default(),
+        &[&[on, WEAK, A], &[OWN_ROLE, off, WEAK, PLAIN]],
+    );
+    service.run(&script).is("committed").await?;
+    orders.admin(&format!("ALTER ROLE {USER} NOSUPERUSER")).await?;
+    has_seen(&orders, &["a pg_read_all_stats"]).await?;
+    ensure!(count_in_log(&service, MIXED) == 0, "{}", service.process.tail());
+
+    // One trigger cannot have two tenants.
+    for _ in 0..2 {
+        let script = sessions(Script::default(), &[&[RED, A], &[BLUE, A]]);
+        service.run(&script).is("committed").await?;
+        has_seen(&orders, &["a blue", "a blue"]).await?;
+    }
+    eventually(async || {
+        ensure!(count_in_log(&service, MIXED) == 1, "{}", service.process.tail());
+        Ok(())
+    })
+    .await?;
+    stage.shop.settles().await
+}
+
+pub(super) async fn a_strict_block_refuses_a_trigger_with_two_tenants(stage: &mut Stage) -> Result<()> {
+    let orders = stage.shop.databases.orders.clone();
+    let service = start(stage, "strict", orders.url()).await?;
+    let script = sessions(write("strict tenants"), &[&[RED, A], &[BLUE, A]]);
+    let answer = service.run(&script).is("failed").await?;
+    ensure!(answer["reason"] == "OTHER_SETTINGS", "the answer is {answer}");
+    // Foreign keys never count.
+    let script = sessions(write("strict tenants"), &[&[RED, A, PLAIN], &[BLUE, B, PLAIN]]);
+    service.run(&script).is("committed").await?;
+    has_seen(&orders, &["a red", "b blue"]).await?;
+    stage.shop.gained(&["strict tenants"]).await
+}
+
+pub(super) async fn a_shared_block_is_one_session(stage: &mut Stage) -> Result<()> {
+    let orders = stage.shop.databases.orders.clone();
+    let service = start(stage, "shared", orders.url()).await?;
+    let script = sessions(Script::default(), &[&[RED, A], &[LOOK], &[BLUE]]);
+    service.run(&script).is("committed").await?;
+    has_seen(&orders, &["a blue", "look red"]).await
+}
+
+pub(super) async fn a_tenant_with_its_own_database_commits(stage: &mut Stage) -> Result<()> {
+    let stock = stage.shop.databases.stock.clone();
+    let (bare, copy) = (
+        stock.another("tenant_bare").await?,
+        stock.another("tenant_copy").await?,
+    );
+    for table in ["identity", "key", "proof", "session"].map(|name| format!("covenant_{name}")) {
+        copy.run(&format!("CREATE TABLE {table} LIKE {STOCK}.{table}"))
+            .await?;
+    }
+    copy.run(&format!(
+        "INSERT INTO covenant_identity SELECT * FROM {STOCK}.covenant_identity"
+    ))
+    .await?;
+    // Its connections return to the pool with the tenant's database, so the later transactions begin there.
+    let service = Service::start(stage.language, &stage.shop.databases, None).await?;
+    for tenant in [&bare, &copy] {
+        tenant.run("CREATE TABLE effect (label varchar(64))").await?;
+        let choose = format!("USE {}", tenant.name);
+        let work = |start: Script| start.sql(STOCK, &choose).insert(STOCK, "tenant");
+        let child = Script::default().nested("child", work(Script::default()));
+        for script in [
+            work(only(ORDERS, "tenant")),
+            work(Script::default()).insert(ORDERS, "tenant"),
+            child.insert(ORDERS, "tenant"),
+        ] {
+            service.run(&script.clone().fail()).is("failed").await?;
+            service.run(&script).is("committed").await?;
+            stage.shop.expect_in(ORDERS, "tenant");
+        }
+        stage.shop.settles().await?;
+        ensure!(tenant.number("SELECT count(*) FROM effect").await? == 3);
+    }
+    let left =
+        "SELECT (SELECT count(*) FROM tenant_copy.covenant_proof) + (SELECT count(*) FROM covenant_session)";
+    ensure!(
+        stock.number(left).await? == 0,
+        "the library's rows are in a wrong place"
+    );
+    Ok(())
+}
