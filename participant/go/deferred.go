@@ -58,7 +58,7 @@ func (d *deferredChecks) ran(t *turn, isWrite bool) {
 	if isWrite || d.turn == nil {
 		d.turn = t
 	}
-	if isWrite {
+	if isWrite && (d.ofWriter == nil || len(d.ofWriter) > 0) {
 		d.ofWriter = settings{}
 	}
 }

@@ -44,7 +44,7 @@ class DeferredChecks:
         self._branch, self._server = branch, server
         self._turn: object = None
         """The last one that has written or changed a setting."""
-        self._is_stale = False
+        self.is_stale = False
         """A rollback has followed the last note."""
         self._can_tell: bool | None = None
         self._changed_rows: dict[str, str] = {}
@@ -68,12 +68,12 @@ class DeferredChecks:
 
     def undone(self) -> None:
         """Follows a rollback to a savepoint."""
-        self._is_stale = bool(self._can_tell)
+        self.is_stale = bool(self._can_tell)
 
     async def catch_up(self) -> None:
         """Comes before a statement. The server's counts keep the rows that a rollback has undone."""
-        if self._is_stale and self._branch.can_ask():
-            self._is_stale, kept = False, int((await self._branch.ask_about_settings(_KEPT_NOTES)).rows[0][0])
+        if self.is_stale and self._branch.can_ask():
+            self.is_stale, kept = False, int((await self._branch.ask_about_settings(_KEPT_NOTES)).rows[0][0])
             if kept < self._notes:
                 # The first note after the savepoint may have older rows too.
                 self._causes, self._turn = [one for one in self._causes if one.note <= kept + 1], None

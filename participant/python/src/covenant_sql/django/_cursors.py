@@ -198,8 +198,9 @@ def _following_settings(span: Span, wrapper: Any, sql: object, effect: Effect) -
         return nullcontext()
     if not effect and branch.lease.lost and first_word(str(sql)) in QUERIES:
         rule.lost(branch.name, branch.lease.lost)
-    with branch.used(branch.state.root):
-        block(branch.lease.checks.catch_up())
+    if branch.lease.checks.is_stale:
+        with branch.used(branch.state.root):
+            block(branch.lease.checks.catch_up())
     wrapper.tenant_notes.before(branch, sql, effect)
     return span.choices.watching(wrapper, str(sql), effect) if span.must_watch(wrapper, effect) else nullcontext()
 

@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import covenant.jta.Shop.Driver;
+import covenant.testing.Servers;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.ArrayList;
@@ -12,6 +13,7 @@ import java.util.List;
 import java.util.Random;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
 
@@ -112,6 +114,56 @@ class TenantsTest extends WithItems {
       }
       shop.jta.commit();
       assertEquals(before, see(driver, shop.connection(driver.database)));
+    }
+  }
+
+  /** Each of three connections writes to its own table, whose trigger notes its settings. */
+  private static String book(DataSource pool, int seed, Executable commit) throws Throwable {
+    Random random = new Random(seed);
+    try (Connection red = pool.getConnection();
+        Connection blue = pool.getConnection();
+        Connection green = pool.getConnection()) {
+      List<Connection> all = List.of(red, blue, green);
+      for (Connection one : all) {
+        sql(one, random.nextBoolean() ? "RESET ROLE" : "SET ROLE pg_read_all_stats");
+        sql(one, "SET app.tenant = 't" + random.nextInt(3) + "'");
+      }
+      for (int step = 0; step < 6; step++) {
+        int at = random.nextInt(3);
+        String insert = "INSERT INTO late.t" + at + " DEFAULT VALUES";
+        sql(all.get(at), random.nextBoolean() ? insert : "SELECT 1");
+      }
+      commit.execute();
+    }
+    return Servers.sql("orders", "DELETE FROM late.seen RETURNING line").stream()
+        .sorted()
+        .toList()
+        .toString();
+  }
+
+  @Test
+  void deferredTriggersSeeWhatTheyWouldWithAPlainPool() throws Throwable {
+    String table =
+        """
+        CREATE TABLE late.t%1$d (); CREATE CONSTRAINT TRIGGER t%1$d AFTER INSERT ON late.t%1$d
+        INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION late.note();""";
+    Servers.sql(
+        "orders",
+        """
+        DROP SCHEMA IF EXISTS late CASCADE; CREATE SCHEMA late; CREATE TABLE late.seen (line text);
+        CREATE FUNCTION late.note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO late.seen
+        VALUES (concat(TG_NAME, current_user, current_setting('app.tenant'))); RETURN NULL; END $$;
+        %s %s %s GRANT USAGE ON SCHEMA late TO PUBLIC; GRANT ALL ON ALL TABLES IN SCHEMA late TO PUBLIC"""
+            .formatted(table.formatted(0), table.formatted(1), table.formatted(2)));
+    try (Shop shop = Driver.PGJDBC.shop()) {
+      DataSource plain = shop.pool(Shop.ORDERS, 3);
+      for (int seed = 0; seed < 20; seed++) {
+        String expected = book(plain, seed, () -> {});
+        shop.jta.begin();
+        assertEquals(expected, book(shop.covenant.dataSource("orders"), seed, shop.jta::commit));
+      }
+    } finally {
+      Servers.sql("orders", "DROP SCHEMA late CASCADE");
     }
   }
 
