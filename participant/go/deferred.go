@@ -1,6 +1,7 @@
 package covenant
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"maps"
@@ -13,40 +14,48 @@ import (
 // Nothing is sent unless the settings change between two turns. docs/internals/tenants.md has the rule.
 
 const (
-	pgCanTell = `SELECT (has_table_privilege('public', 'pg_constraint', 'SELECT')
-AND has_table_privilege('public', 'pg_locks', 'SELECT') AND current_setting('track_counts')::bool)::text`
+	pgCanTell = `SELECT (bool_and(has_table_privilege('public', t, 'SELECT')) AND current_setting('track_counts')::bool)::text
+FROM unnest('{pg_constraint,pg_trigger,pg_locks}'::text[]) t`
 	// The counts may include earlier transactions of the session, so the locks tell which tables this one has written.
-	pgChangedRows = `SELECT coalesce(json_object_agg(name, count), '{}')::text FROM (SELECT CASE WHEN has_schema_privilege(connamespace, 'USAGE')
-THEN connamespace::regnamespace || '.' || quote_ident(conname) ELSE '' END, sum(pg_stat_get_xact_tuples_inserted(conrelid)
-+ pg_stat_get_xact_tuples_updated(conrelid) + pg_stat_get_xact_tuples_deleted(conrelid)) FROM pg_constraint WHERE contype = 't' AND condeferrable
-AND conrelid = ANY (ARRAY(SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock')) GROUP BY 1) t (name, count)`
+	pgChangedRows = `SELECT coalesce(json_object_agg(name, t), '{}')::text FROM (SELECT connamespace::regnamespace || '.' || quote_ident(conname),
+sum((tgtype & 4) * pg_stat_get_xact_tuples_inserted(tgrelid) + (tgtype & 8) * pg_stat_get_xact_tuples_deleted(tgrelid)
++ (tgtype & 16) * pg_stat_get_xact_tuples_updated(tgrelid)), bool_and(has_schema_privilege(connamespace, 'USAGE'))
+FROM pg_trigger JOIN pg_constraint c ON c.oid = tgconstraint WHERE contype = 't' AND condeferrable AND tgenabled <> 'D'
+AND tgrelid = ANY (ARRAY(SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock')) GROUP BY 1) t (name, count, canName)`
 	// A rollback takes this number back to what it was at the savepoint.
 	pgCountNote = "SELECT set_config('covenant.notes', $1, true)"
 	pgKeptNotes = "SELECT concat('0', current_setting('covenant.notes', true))"
-	// unnamed stands for the triggers that cannot be run by their names.
-	unnamed = ""
 )
 
 // A turn is one transaction of one seat.
 type turn struct {
-	// own is how its settings differ from those that hold for all. It is nil unless the turn has caused a trigger.
+	// own is how its settings differ from the base. It is nil unless the turn has caused a trigger.
 	own settings
 }
+
+// lastWrite stands for a turn that has the settings of the block's last write.
+var lastWrite = new(turn)
 
 type cause struct {
 	trigger string
 	turn    *turn
 	note    int
+	canName bool
+}
+
+type changedRows struct {
+	Count   int64
+	CanName bool
 }
 
 // deferredChecks are the deferred triggers of one branch.
 type deferredChecks struct {
-	// turn is the last one that has written or changed a setting.
-	turn *turn
+	// turn is the last one that has written or changed a setting, and firstWriter the first that has written since the last note.
+	turn, firstWriter *turn
 	// isStale says that a rollback has followed the last note.
 	isStale     bool
 	canTell     string
-	changedRows map[string]int64
+	changedRows map[string]changedRows
 	notes       int
 	causes      []cause
 	// ofWriter has what the library has overwritten since the last write.
@@ -58,9 +67,16 @@ func (d *deferredChecks) ran(t *turn, isWrite bool) {
 	if isWrite || d.turn == nil {
 		d.turn = t
 	}
-	if isWrite && (d.ofWriter == nil || len(d.ofWriter) > 0) {
-		d.ofWriter = settings{}
+	if isWrite {
+		if d.firstWriter = cmp.Or(d.firstWriter, t); d.ofWriter == nil || len(d.ofWriter) > 0 {
+			d.ofWriter = settings{}
+		}
 	}
+}
+
+func (d *deferredChecks) isGone(c cause) bool {
+	_, isWritten := d.changedRows[c.trigger]
+	return !isWritten
 }
 
 // catchUp comes before a statement. The server's counts keep the rows that a rollback has undone.
@@ -78,29 +94,35 @@ func (b *branch) catchUp(ctx context.Context) *Error {
 	if kept == d.notes {
 		return nil
 	}
+	failure := b.noteCauses(ctx, nil)
 	// The first note after the savepoint may have older rows too.
-	d.causes, d.turn = slices.DeleteFunc(d.causes, func(c cause) bool { return c.note > kept+1 }), nil
-	return b.noteCauses(ctx)
+	d.causes, d.turn = slices.DeleteFunc(d.causes, func(c cause) bool { return c.note > kept+1 || d.isGone(c) }), nil
+	return failure
 }
 
 // beforeChange comes before the settings change for a turn.
 func (b *branch) beforeChange(ctx context.Context, next *turn) (err *Error) {
 	d := &b.sharing.checks
-	if (d.turn != nil || d.notes > 0) && d.turn != next && b.sharing.early == nil && !b.pool.isMySQL {
-		err = b.noteCauses(ctx)
+	switch {
+	case b.sharing.early != nil || b.pool.isMySQL:
+	case d.turn != next && (d.turn != nil || d.notes > 0):
+		err = b.noteCauses(ctx, d.turn)
+	case d.firstWriter != nil && d.firstWriter != next:
+		// The rows may be those of an earlier turn, which has ended with these settings, or those of this one.
+		err = b.noteCauses(ctx, new(turn), lastWrite)
 	}
 	d.turn = next
 	return err
 }
 
-func (b *branch) noteCauses(ctx context.Context) *Error {
-	d := &b.sharing.checks
+func (b *branch) noteCauses(ctx context.Context, t *turn, others ...*turn) *Error {
+	s, d := &b.sharing, &b.sharing.checks
 	var err error
 	if d.canTell == "" {
 		d.canTell, err = askPostgres(ctx, b.lease, pgCanTell)
 	}
-	d.notes++
-	now := map[string]int64{unnamed: int64(d.notes)}
+	d.notes, d.firstWriter = d.notes+1, nil
+	now := map[string]changedRows{"any": {Count: int64(d.notes)}}
 	if d.canTell == "true" {
 		var found string
 		if found, err = (&postgresSession{branch: &branch{lease: b.lease}}).ask(ctx, pgSQL(pgCountNote, strconv.Itoa(d.notes)), pgSQL(pgChangedRows)); err == nil {
@@ -112,15 +134,44 @@ func (b *branch) noteCauses(ctx context.Context) *Error {
 		return b.otherSettings(ctx, err)
 	}
 	count := len(d.causes)
-	for name, rows := range now {
-		if rows != d.changedRows[name] && d.turn != nil {
-			d.causes = append(d.causes, cause{name, d.turn, d.notes})
+	for _, name := range slices.Sorted(maps.Keys(now)) {
+		if t != nil && now[name].Count != d.changedRows[name].Count {
+			for _, one := range append(others, t) {
+				d.causes = append(d.causes, cause{name, one, d.notes, now[name].CanName})
+			}
 		}
 	}
-	if d.changedRows = now; len(d.causes) > count || d.turn != nil && d.turn.own != nil {
-		d.turn.own = b.common().changesTo(b.sharing.actual)
+	if d.changedRows = now; len(d.causes) > count || t != nil && t.own != nil {
+		t.own = s.base.changesTo(s.actual)
 	}
 	return nil
+}
+
+// wanted adds the settings on which the turns of a trigger disagree to mixed.
+func (d *deferredChecks) wanted(trigger string, common, last, mixed settings) settings {
+	var every []settings
+	for _, c := range d.causes {
+		if c.trigger == trigger && c.turn == lastWrite {
+			every = append(every, last)
+		} else if c.trigger == trigger {
+			every = append(every, common.with(c.turn.own))
+		}
+	}
+	wanted, differing := maps.Clone(every[0]), settings{}
+	for _, one := range every {
+		maps.Copy(differing, every[0].changesTo(one))
+	}
+	for name := range differing {
+		tenants := map[string]bool{}
+		for _, one := range every {
+			tenants[one[name]] = true
+		}
+		delete(tenants, common[name])
+		if wanted[name], mixed[name] = last[name], ""; len(tenants) == 1 && name != "role" {
+			wanted[name] = slices.Collect(maps.Keys(tenants))[0]
+		}
+	}
+	return wanted
 }
 
 // beforeCommit runs the triggers that need other settings than the commit can have, and gives it those of the rest.
@@ -129,45 +180,45 @@ func (b *branch) beforeCommit(ctx context.Context) *Error {
 	if len(d.causes)+len(d.ofWriter) == 0 || b.pool.isMySQL || !b.canAsk() {
 		return nil
 	}
-	if err := b.read(ctx); err != nil {
-		return err
-	}
-	if err := b.catchUp(ctx); err != nil {
-		return err
-	}
-	if err := b.noteCauses(ctx); err != nil {
-		return err
-	}
-	// Another role may lack the rights on the agent's tables.
-	role, common := settings{"role": s.actual["role"]}, b.common()
-	last, wanted, mixed := s.actual.with(d.ofWriter).with(role), map[string]settings{}, settings{}
-	atCommit := last
-	for _, name := range slices.Backward(slices.Sorted(maps.Keys(d.changedRows))) {
-		if causes := slices.DeleteFunc(slices.Clone(d.causes), func(c cause) bool { return c.trigger != name }); len(causes) > 0 {
-			first := common.with(causes[0].turn.own)
-			wanted[name] = maps.Clone(first)
-			for _, other := range causes[1:] {
-				for setting := range first.changesTo(common.with(other.turn.own)) {
-					wanted[name][setting], mixed[setting] = last[setting], ""
-				}
-			}
-			atCommit = wanted[name].with(role)
+	for _, step := range []func(context.Context) *Error{b.read, b.catchUp, func(ctx context.Context) *Error { return b.noteCauses(ctx, d.turn) }} {
+		if err := step(ctx); err != nil {
+			return err
 		}
 	}
-	if own, isCaused := wanted[unnamed]; isCaused {
-		maps.Copy(mixed, own.changesTo(atCommit))
+	// Another role may lack the rights on the agent's tables.
+	role, common, mixed := settings{"role": s.actual["role"]}, b.common(), settings{}
+	last := s.actual.with(d.ofWriter).with(role)
+	var named, unnamed []string
+	wanted := map[string]settings{"": last}
+	for _, c := range d.causes {
+		if wanted[c.trigger] == nil && !d.isGone(c) {
+			if wanted[c.trigger] = d.wanted(c.trigger, common, last, mixed); c.canName {
+				named = append(named, c.trigger)
+			} else {
+				unnamed = append(unnamed, c.trigger)
+			}
+		}
+	}
+	order := slices.Concat([]string{""}, named, unnamed)
+	atCommit := wanted[order[len(order)-1]].with(role)
+	for _, name := range unnamed {
+		maps.Copy(mixed, wanted[name].changesTo(atCommit))
 	}
 	if err := b.transaction.covenant.reportMixed(b.name, mixed); err != nil {
 		return err
 	}
-	for _, name := range slices.Sorted(maps.Keys(wanted)) {
-		if name == unnamed || len(atCommit.changesTo(wanted[name])) == 0 {
+	for len(named) > 0 {
+		next := wanted[named[0]]
+		isAlike := func(name string) bool { return len(next.changesTo(wanted[name])) == 0 }
+		// The server keeps the order of the triggers in one statement.
+		alike := slices.DeleteFunc(slices.Clone(named), func(name string) bool { return !isAlike(name) })
+		if named = slices.DeleteFunc(named, isAlike); len(atCommit.changesTo(next)) == 0 {
 			continue
 		}
-		if err := b.write(ctx, s.actual.changesTo(wanted[name])); err != nil {
+		if err := b.write(ctx, s.actual.changesTo(next)); err != nil {
 			return err
 		}
-		if _, err := askPostgres(ctx, b.lease, "SET CONSTRAINTS "+name+" IMMEDIATE"); err != nil {
+		if _, err := askPostgres(ctx, b.lease, "SET CONSTRAINTS "+strings.Join(alike, ", ")+" IMMEDIATE"); err != nil {
 			return b.session.(*postgresSession).explainOwn(err)
 		}
 	}

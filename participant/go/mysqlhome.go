@@ -48,8 +48,7 @@ func (m *mysqlSession) atHome(ctx context.Context, step func(database string) er
 	err := step("")
 	own, _ := errors.AsType[*Error](err)
 	isElsewhere := own != nil && own.Code == "WRONG_DATABASE" || slices.Contains([]uint16{myNoTable, myNoSchema, 1044, 1142, 1143}, errorNumber(err))
-	// database/sql does not tell where a pool leads. That is the selected database, unless something has chosen another.
-	if !isElsewhere || !known.hasUse.Load() && m.pool.hookKeys.areAlike(context.Background(), m.sharing.first) {
+	if !isElsewhere || !m.hasChosenDatabase(ctx) {
 		return err
 	}
 	name := m.findHome(ctx)
@@ -58,6 +57,20 @@ func (m *mysqlSession) atHome(ctx context.Context, step func(database string) er
 	}
 	known.name.Store(&name)
 	return step(name)
+}
+
+// hasChosenDatabase is false if the selected database is the one to which the pool leads, which database/sql does not tell.
+func (m *mysqlSession) hasChosenDatabase(ctx context.Context) bool {
+	if m.pool.home.hasUse.Load() {
+		return true
+	}
+	if m.pool.hookKeys.areAlike(context.Background(), m.sharing.first) {
+		return false
+	}
+	// A hook that insists on a tenant fails here.
+	usual, err := m.pool.settingsFor(ctx, context.Background())
+	own, _ := readMySQL(ctx, m.lease.sql, nil) // After an error, the search fails too.
+	return err != nil || usual["database"] != own["database"]
 }
 
 // findHome gives no name after an error, because the one that led here says more.

@@ -163,6 +163,26 @@ def test_a_hook_that_sets_only_for_a_tenant_is_not_taken_for_a_counter(notes):
                     assert session.scalar(VISIBLE) == tenant
 
 
+@pytest.mark.parametrize("has_earlier", [False, True])
+@pytest.mark.parametrize(
+    ("database", "choice", "look"),
+    [
+        ("orders", "SELECT tenants.become(:tenant)", VISIBLE.text),
+        ("orders", "SELECT ok FROM tenants.become(:tenant) ok", VISIBLE.text),
+        ("stock", "SELECT @tenant := :tenant", "SELECT @tenant"),
+    ],
+)
+def test_a_setter_is_followed_wherever_it_is_in_a_statement(notes, has_earlier, database, choice, look):
+    with application() as app, app.covenant.transaction():
+        earlier, red, blue = (Session(app.engines[database]) for _ in range(3))
+        if has_earlier:
+            earlier.execute(text("SELECT 1"))
+        for session, tenant in ((red, "red"), (blue, "blue")):
+            session.execute(text(choice), {"tenant": tenant})
+        assert [session.scalar(text(look)) for session in (red, blue)] == ["red", "blue"]
+        assert not has_earlier or earlier.scalar(text(look)) is None
+
+
 def test_another_database_is_refused():
     with application(pool_size=2) as app, app.engines["orders"].connect() as first:
         event.listen(first.engine, "do_connect", lambda _, __, ___, named: named.update(dbname="other"))

@@ -119,6 +119,20 @@ pub(super) async fn a_deferred_trigger_sees_the_settings_of_its_statements(stage
         stage.shop.expect_in(STOCK, "deferred");
     }
 
+    // The triggers of one table keep their order, also if they run before the commit.
+    let second = "CREATE CONSTRAINT TRIGGER b2 AFTER INSERT ON books.b INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION books.note()";
+    orders.run(second).await?;
+    let script = sessions(Script::default(), &[&[RED, B, B], &[BLUE, A]]);
+    service.run(&script).is("committed").await?;
+    let order = orders
+        .rows("DELETE FROM books.seen RETURNING line")
+        .await?
+        .concat();
+    ensure!(
+        order == ["b red", "b2 red", "b red", "b2 red", "a blue"],
+        "they ran as {order:?}"
+    );
+
     // The rows of an aborted child cause nothing.
     let child = sessions(Script::default(), &[&[BLUE, A], &[NOBODY, A]]).fail();
     let script = sessions(Script::default(), &[&[RED, A], &[NOBODY, PLAIN]]).nested("child", child);
@@ -140,6 +154,10 @@ pub(super) async fn a_deferred_trigger_sees_the_settings_of_its_statements(stage
     has_seen(&orders, &["a pg_read_all_stats"]).await?;
     ensure!(count_in_log(&service, MIXED) == 0, "{}", service.process.tail());
 
+    // One tenant holds, even if a statement without any has written to the same table.
+    let script = sessions(Script::default(), &[&[RED, A], &[NOBODY, A]]);
+    service.run(&script).is("committed").await?;
+    has_seen(&orders, &["a red", "a red"]).await?;
     // One trigger cannot have two tenants.
     for _ in 0..2 {
         let script = sessions(Script::default(), &[&[RED, A], &[BLUE, A]]);

@@ -274,8 +274,8 @@ class Branch(ABC):
         with self._about_settings():
             return await self.run_own(sql)
 
-    async def run_triggers(self, name: str) -> None:  # noqa: B027
-        """Runs a deferred trigger of PostgreSQL now, and raises what the commit would."""
+    async def run_triggers(self, names: str) -> None:  # noqa: B027
+        """Runs deferred triggers of PostgreSQL now, and raises what the commit would."""
 
     async def write_settings(self, server: Server, settings: Settings, is_local: bool = True) -> None:
         """As `Server.write`. A failure fails the transaction."""

@@ -13,28 +13,30 @@ from .branch import Branch
 from .settings import Server, Settings, difference
 
 _CAN_TELL = (
-    "SELECT 1 WHERE has_table_privilege('public', 'pg_constraint', 'SELECT') "
-    "AND has_table_privilege('public', 'pg_locks', 'SELECT') AND current_setting('track_counts')::bool"
+    "SELECT bool_and(has_table_privilege('public', t, 'SELECT')) AND current_setting('track_counts')::bool "
+    "FROM unnest('{pg_constraint,pg_trigger,pg_locks}'::text[]) t"
 )
 _CHANGED_ROWS = (
-    "SELECT CASE WHEN has_schema_privilege(connamespace, 'USAGE') "
-    "THEN connamespace::regnamespace || '.' || quote_ident(conname) ELSE '' END, "
-    "sum(pg_stat_get_xact_tuples_inserted(conrelid) + pg_stat_get_xact_tuples_updated(conrelid) "
-    "+ pg_stat_get_xact_tuples_deleted(conrelid))::text FROM pg_constraint WHERE contype = 't' AND condeferrable "
-    "AND conrelid = ANY (ARRAY(SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock')) "
-    "GROUP BY 1 UNION ALL SELECT NULL, set_config('covenant.notes', '%d', true)"
+    "SELECT connamespace::regnamespace || '.' || quote_ident(conname), sum("
+    "(tgtype & 4) * pg_stat_get_xact_tuples_inserted(tgrelid) + (tgtype & 8) * pg_stat_get_xact_tuples_deleted(tgrelid) "
+    "+ (tgtype & 16) * pg_stat_get_xact_tuples_updated(tgrelid))::text, "
+    "bool_and(has_schema_privilege(connamespace, 'USAGE')) FROM pg_trigger JOIN pg_constraint c ON c.oid = tgconstraint "
+    "WHERE contype = 't' AND condeferrable AND tgenabled <> 'D' "
+    "AND tgrelid = ANY (ARRAY(SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock')) "
+    "GROUP BY 1 UNION ALL SELECT NULL, set_config('covenant.notes', '%d', true), NULL"
 )
 """The counts may include earlier transactions of the session, so the locks tell which tables this one has written."""
 _KEPT_NOTES = "SELECT concat('0', current_setting('covenant.notes', true))"
 """A rollback takes this number back to what it was at the savepoint."""
-_UNNAMED = ""
-"""It stands for the triggers that cannot be run by their names."""
+_LAST_WRITE = object()
+"""It stands for a turn that has the settings of the block's last write."""
 
 
 class _Cause(NamedTuple):
     trigger: str
     turn: object
     note: int
+    can_name: bool
 
 
 class DeferredChecks:
@@ -44,6 +46,8 @@ class DeferredChecks:
         self._branch, self._server = branch, server
         self._turn: object = None
         """The last one that has written or changed a setting."""
+        self._first_writer: object = None
+        """The first one that has written since the last note."""
         self.is_stale = False
         """A rollback has followed the last note."""
         self._can_tell: bool | None = None
@@ -59,7 +63,7 @@ class DeferredChecks:
         if is_write or self._turn is None:
             self._turn = turn
         if is_write:
-            self._of_writer = {}
+            self._of_writer, self._first_writer = {}, self._first_writer or turn
 
     def overwritten(self, settings: Settings) -> None:
         """Learns of values that the library is taking away."""
@@ -75,53 +79,71 @@ class DeferredChecks:
         if self.is_stale and self._branch.can_ask():
             self.is_stale, kept = False, int((await self._branch.ask_about_settings(_KEPT_NOTES)).rows[0][0])
             if kept < self._notes:
+                self._turn = None
+                await self._note_causes({}, None)
                 # The first note after the savepoint may have older rows too.
-                self._causes, self._turn = [one for one in self._causes if one.note <= kept + 1], None
-                await self._note_causes({})
+                self._causes = [one for one in self._causes if one.note <= kept + 1 and one.trigger in self._changed_rows]
 
     async def before_change(self, turn: object, own: Settings) -> None:
-        """Comes before the settings change for a turn. `own` is how they differ from those that hold for all."""
-        is_due = self._turn is not turn and (self._turn is not None or self._notes)
-        if is_due and self._branch.has_snapshot and not self._server.is_mysql:
-            await self._note_causes(own)
+        """Comes before the settings change for a turn. `own` is how they differ from the base."""
+        if self._branch.has_snapshot and not self._server.is_mysql:
+            if self._turn is not turn and (self._turn or self._notes):
+                await self._note_causes(own, self._turn)
+            elif self._first_writer not in (None, turn):
+                # The rows may be those of an earlier turn, which has ended with these settings, or those of this one.
+                await self._note_causes(own, object(), _LAST_WRITE)
         self._turn = turn
 
-    async def _note_causes(self, own: Settings) -> None:
+    async def _note_causes(self, own: Settings, turn: object, *others: object) -> None:
         if self._can_tell is None:
-            self._can_tell = bool((await self._branch.ask_about_settings(_CAN_TELL)).rows)
-        before, self._changed_rows, self._notes = self._changed_rows, {_UNNAMED: str(self._notes + 1)}, self._notes + 1
+            self._can_tell = bool((await self._branch.ask_about_settings(_CAN_TELL)).rows[0][0])
+        self._notes, self._first_writer = self._notes + 1, None
+        found = [("any", str(self._notes), False)]
         if self._can_tell:
-            found = (await self._branch.ask_about_settings(_CHANGED_ROWS % self._notes)).rows
-            self._changed_rows = {as_text(name): as_text(count) for name, count in found if name is not None}
-        caused = [name for name, count in self._changed_rows.items() if count != before.get(name, "0")]
-        if self._turn is not None and (caused or self._turn in self._settings):
-            self._causes += (_Cause(name, self._turn, self._notes) for name in caused)
-            self._settings[self._turn] = own
+            rows = (await self._branch.ask_about_settings(_CHANGED_ROWS % self._notes)).rows
+            found = [(as_text(name), as_text(count), bool(can_name)) for name, count, can_name in rows if name]
+        caused = [(name, can_name) for name, count, can_name in found if count != self._changed_rows.get(name, "0")]
+        self._changed_rows = {name: count for name, count, _ in found}
+        if turn and (caused or turn in self._settings):
+            self._causes += (
+                _Cause(name, one, self._notes, can_name) for name, can_name in caused for one in (turn, *others)
+            )
+            self._settings[turn] = own
 
     def is_due(self) -> bool:
         """Whether `before_commit` has anything to do."""
         return bool(self._causes or self._of_writer) and not self._server.is_mysql and self._branch.can_ask()
 
-    async def before_commit(self, common: Settings, own: Settings) -> None:
+    def _wanted(self, trigger: str, common: Settings, last: Settings, mixed: set[str]) -> Settings:
+        turns = [one.turn for one in self._causes if one.trigger == trigger]
+        every = [last if turn is _LAST_WRITE else common | self._settings[turn] for turn in turns]
+        wanted = dict(every[0])
+        for name in {name for one in every for name in difference(every[0], one)}:
+            tenants = {one.get(name) for one in every} - {common.get(name)}
+            wanted[name] = tenants.pop() if len(tenants) == 1 and name != "role" else last.get(name)
+            mixed.add(name)
+        return wanted
+
+    async def before_commit(self, common: Settings, actual: Settings, own: Settings) -> None:
         """Runs the triggers that need other settings than the commit can have, and gives it those of the rest."""
         await self.catch_up()
-        await self._note_causes(own)
-        actual = common | own
+        await self._note_causes(own, self._turn)
         # Another role may lack the rights on the agent's tables.
         role = {"role": actual["role"]}
-        last, wanted, mixed = actual | (self._of_writer or {}) | role, {}, set()
-        for name in sorted({one.trigger for one in self._causes} & self._changed_rows.keys(), reverse=True):
-            first, *others = (common | self._settings[one.turn] for one in self._causes if one.trigger == name)
-            differing = {setting for other in others for setting in difference(first, other)}
-            wanted[name] = first | {setting: last.get(setting) for setting in differing}
-            mixed |= differing
-        at_commit = [last, *wanted.values()][-1] | role
-        mixed.update(difference(wanted.pop(_UNNAMED, at_commit), at_commit))
+        last, mixed = actual | (self._of_writer or {}) | role, set[str]()
+        triggers = dict.fromkeys(one.trigger for one in self._causes if one.trigger in self._changed_rows)
+        wanted = {name: self._wanted(name, common, last, mixed) for name in triggers}
+        unnamed = [wanted.pop(one.trigger) for one in self._causes if not one.can_name and one.trigger in wanted]
+        at_commit = [last, *wanted.values(), *unnamed][-1] | role
+        mixed.update(name for one in unnamed for name in difference(one, at_commit))
         if mixed:
             self._branch.state.sharing_rule.mixed(self._branch.name, mixed)
-        for name, settings in wanted.items():
+        while wanted:
+            settings = next(iter(wanted.values()))
+            # The server keeps the order of the triggers in one statement.
+            alike = [name for name in list(wanted) if not difference(settings, wanted[name]) and wanted.pop(name)]
             if difference(at_commit, settings):
                 await self._branch.write_settings(self._server, difference(actual, settings))
-                await self._branch.run_triggers(name)
+                await self._branch.run_triggers(", ".join(alike))
                 actual = settings
         await self._branch.write_settings(self._server, difference(actual, at_commit))

@@ -356,8 +356,8 @@ class PostgresBranch(Branch):
         self.is_reader = True
         return True
 
-    async def run_triggers(self, name: str) -> None:
-        await self._run_at_savepoint(f"SET CONSTRAINTS {name} IMMEDIATE")
+    async def run_triggers(self, names: str) -> None:
+        await self._run_at_savepoint(f"SET CONSTRAINTS {names} IMMEDIATE")
 
     async def check_commit(self) -> None:
         await self._run_at_savepoint("SET CONSTRAINTS ALL IMMEDIATE")

@@ -41,7 +41,12 @@ _CALLS = re.compile(
     r"\bSELECT\s+(?:\*\s+FROM\s+)?(?!pg_|current_|(?:count|min|max|sum|avg|coalesce|exists|now|nextval)\b)[\w.\"]+\s*\(",
     re.IGNORECASE,
 )
-_FROM = re.compile(r"\bFROM\b", re.IGNORECASE)
+_ANY_CALL = re.compile(
+    r"(?<![\w.\"`])(?<!INTO )(?!(?:pg_\w+|current_\w+|count|min|max|sum|avg|coalesce|exists|now|nextval|lower|upper|cast|"
+    r"concat|values|in|any|all|and|or|not|on|as|from|join|where|select|using|over|filter|when|then|else|by|set|conflict|"
+    r"varchar|numeric)\b)[\w.\"`]+\s*\(|^\s*(?:CALL|DO)\b|:=|\bINTO\s+@",
+    re.IGNORECASE,
+)
 _ABOUT_LAST_STATEMENT = re.compile(r"\b(?:ROW_COUNT|FOUND_ROWS|warning_count|error_count)\b", re.IGNORECASE)
 _DOTTED = r"[a-z_][a-z0-9_]*(?:[.][a-z_][a-z0-9_]*)+"
 _VARIABLE = re.compile(
@@ -117,15 +122,9 @@ def _scan(text: str, is_mysql: bool) -> tuple[Effect, frozenset[str], bool]:
     if has_call := has_function and _SET_CONFIG.search(text):
         spans += _IS_LOCAL.findall(text)
     effect = _effect_of(spans)
-    if not spans and not (has_call or word in ("CALL", "DO") or _calls_function(word, text)):
+    if not spans and not (has_call or word in ("CALL", "DO") or (word == "SELECT" and _CALLS.search(text))):
         effect = Effect.NONE
     return effect, frozenset(_VARIABLE.findall(text.replace('"', "")) if is_command or has_function else ()), has_function
-
-
-def _calls_function(word: str, text: str) -> bool:
-    if word in ("SELECT", "VALUES") and not _FROM.search(text):
-        text = re.sub(",|VALUES *[(]", " SELECT ", text, flags=re.IGNORECASE)
-    return word in ("SELECT", "VALUES", "WITH") and bool(_CALLS.search(text))
 
 
 def _effect_of(are_local: Iterable[object]) -> Effect:
@@ -134,6 +133,18 @@ def _effect_of(are_local: Iterable[object]) -> Effect:
 
 
 _known_scan = lru_cache(512)(_scan)
+
+
+def _calls(text: str) -> bool:
+    return bool(_ANY_CALL.search(text))
+
+
+_known_calls = lru_cache(512)(_calls)
+
+
+def could_set(text: str) -> bool:
+    """Whether a statement without an `Effect` runs code or assigns a variable, which only a reading could rule out."""
+    return (_known_calls if len(text) <= _MAX_CACHED_CHARACTERS else _calls)(text)
 
 
 def is_variable(name: str) -> bool:
@@ -204,7 +215,7 @@ class Server:
     def learn(self, text: str, values: Any = None) -> Effect:
         """Comes before a statement of the application."""
         effect = self._effect(text, values)
-        self.has_seen_setter |= bool(effect)
+        self.has_seen_setter = self.has_seen_setter or bool(effect) or could_set(text)
         return effect
 
     def _effect(self, text: str, values: Any) -> Effect:
@@ -220,7 +231,7 @@ class Server:
             if effect is Effect.HIDDEN:
                 return _effect_of(one for one in given if isinstance(one, bool))
         if effect is Effect.HIDDEN and not (has_function or self.may_have_setters()):
-            return effect if first_word(text) == "DO" or _SETS.search(text) else Effect.NONE
+            return Effect.NONE if first_word(text) in ("SELECT", "CALL") else effect
         return effect
 
     def is_complete(self, settings: Settings) -> bool:

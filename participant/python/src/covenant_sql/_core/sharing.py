@@ -16,7 +16,7 @@ from .branch import Branch
 from .deferred import DeferredChecks
 from .postgres import QUERIES
 from .scope import Scope
-from .settings import Effect, Server, Settings, add_variables, difference, set_by
+from .settings import Effect, Server, Settings, add_variables, could_set, difference, set_by
 from .statements import first_word, is_repeatable
 
 _SAVEPOINT = re.compile(r"\s*(?:SAVEPOINT|(ROLLBACK)\s+(?:\w+\s+)?TO(?:\s+SAVEPOINT)?)\s+([^\s;]+)", re.IGNORECASE)
@@ -31,6 +31,16 @@ class _Change:
     is_committed: bool
     values: Settings = field(default_factory=dict)
     text: str = ""
+
+
+@dataclass
+class Unseen:
+    """What may have changed the settings before the first reading, and so may be in the base."""
+
+    seat: Seat
+    call: str | None
+    """A statement with an effect. It is empty for one that only could have one, and None for the driver's connection."""
+    has_left: bool = False
 
 
 class _Rollback(Enum):
@@ -107,8 +117,7 @@ class Sharing:
         self._turn: object = None
         self.base: Settings | None = None
         """The first reading."""
-        self.in_base: Seat | None = None
-        """A seat that still has its connection, and whose changes could not be kept out of that reading."""
+        self.unseen: Unseen | None = None
         self._actual: Settings = {}
         self._pending: _Change | None = None
         """The last statement's change, whose values have not been read."""
@@ -136,7 +145,20 @@ class Sharing:
 
     def leave(self, seat: Seat) -> None:
         """Its connection would be back in the pool. Its last change may not have been read yet."""
-        self.left.changes, self.in_base = list(seat.changes), None if seat is self.in_base else self.in_base
+        self.left.changes = list(seat.changes)
+        if self.unseen and self.unseen.seat is seat:
+            self.unseen.has_left = True
+
+    def ran_unseen(self, seat: Seat, call: str | None) -> None:
+        """As `Unseen`. What the handle sets belongs in the base."""
+        if self.base is None and seat is not self.handle and not (self.unseen and self.unseen.call != ""):
+            self.unseen = Unseen(seat, call)
+
+    def has_foreign_base(self) -> bool:
+        """Whether the first reading may have something that the pool's next user would not get."""
+        if not (unseen := self.unseen) or (unseen.call == "" and not self._server.setters):
+            return False
+        return not unseen.has_left or (unseen.call is not None and self._server.is_local(Effect.HIDDEN, unseen.call))
 
     def _add_change(self, seat: Seat, effect: Effect, is_set_up: bool = False) -> _Change:
         # MySQL's rollback undoes no setting.
@@ -174,6 +196,9 @@ class Sharing:
         assert self.base is not None
         return self.base | self.handle.chosen()
 
+    def _own(self) -> Settings:
+        return difference(self.base or {}, self._actual)
+
     def has_checks(self) -> bool:
         """As `Lease.has_checks`."""
         return self._checks.is_due()
@@ -181,7 +206,7 @@ class Sharing:
     async def before_commit(self) -> None:
         """As `Lease.before_commit`."""
         await self.read()
-        await self._checks.before_commit(common := self._common(), difference(common, self._actual))
+        await self._checks.before_commit(self._common(), self._actual, self._own())
 
     def has_failed(self) -> bool:
         """Whether the transaction refuses all statements."""
@@ -199,7 +224,7 @@ class Sharing:
 
     def _must_read(self, seat: Seat, effect: Effect) -> bool:
         if self.base is None:
-            return bool(effect or seat.origin)
+            return bool(effect or seat.origin or (self.unseen and self.current is not seat))
         return not (self.is_ready_for(seat) and self._server.is_complete(self._actual))
 
     async def _sit(self, seat: Seat, effect: Effect, is_early: bool, must_read: bool) -> None:
@@ -215,15 +240,18 @@ class Sharing:
         if seat is not self.handle or self._turn is None:
             self._turn = seat.turn
         if wrong or (effect and seat is not self.handle):
-            await self._checks.before_change(seat.turn, difference(self._common(), self._actual))
+            await self._checks.before_change(seat.turn, self._own())
         if wrong and not seat.is_due:
             self.spoiled[Effect.LASTING if self._server.is_mysql else Effect.LOCAL].update(wrong)
             await self._branch.write_settings(self._server, wrong)
             self._checks.overwritten({name: self._actual.get(name) for name in wrong})
             self._actual = self._actual | wrong
 
-    async def before(self, text: str, seat: Seat | None = None, values: Any = None, is_set_up: bool = False) -> None:
-        """Comes before a statement. `is_set_up` says that a listener sends it, which no child's abort would run again."""
+    async def before(self, text: str, seat: Seat | None, values: Any, is_watched: bool, is_set_up: bool = False) -> None:
+        """Comes before a statement. `is_set_up` says that a listener sends it, which no child's abort would run again.
+
+        Unless it `is_watched`, what a function of the first seat sets is read only when a second seat comes.
+        """
         seat, effect, word = seat or self.handle, self._server.learn(text, values), first_word(text)
         found = None if self._server.is_mysql else _SAVEPOINT.match(text)
         # The handle has no connection of its own to be true to, so it goes on with the settings that it finds.
@@ -237,9 +265,17 @@ class Sharing:
             if not self._branch.has_snapshot and word in QUERIES:
                 self._branch.expect(text)
             seat.has_called, seat.has_worked = seat.has_called or effect is Effect.HIDDEN, seat.has_worked or not effect
-            if effect and self.base is None and not seat.origin and await self._branch.is_locking_early():
-                self.in_base, effect = None if seat is self.handle else seat, Effect.NONE
             must_read = bool(found and self.is_varied()) or not self._can_put_off(word, effect)
+            if self.base is None and (self.is_shared or self.current not in (None, seat) or seat.origin):
+                must_read |= could_set(text)
+            elif self.base is None:
+                is_late = effect is Effect.HIDDEN and not (is_watched or is_set_up)
+                if is_late or (effect and await self._branch.is_locking_early()):
+                    self.current, effect = seat, Effect.NONE
+                    self.ran_unseen(seat, text)
+                elif not (effect or self.unseen) and could_set(text):
+                    self.current = seat
+                    self.ran_unseen(seat, "")
             await self._sit(seat, effect, is_early, must_read)
             self._checks.ran(self._turn, word in _WRITES)
             if effect:

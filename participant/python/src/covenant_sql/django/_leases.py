@@ -82,7 +82,7 @@ class AliasLease(Lease):
 
     async def before_commit(self) -> None:
         now = await self._branch.read_settings(self.wrapper.covenant_server)
-        await self.checks.before_commit({name: "" for name in now if is_variable(name)}, now)
+        await self.checks.before_commit({name: "" for name in now if is_variable(name)}, now, now)
 
     async def give_back(self, is_clean: bool) -> None:
         self.wrapper.branch = self._before

@@ -36,6 +36,8 @@ class Lent(Lease):
     """A router's connection, for the time of one branch."""
 
     seats: Sharing | None = None
+    is_hooked = False
+    """The application's code runs at each checkout of its pool."""
     rehearsal: Rehearsal | None = None
     spare: Any = None
     """A copy of the pool, for its listeners to run in while the pool itself is full."""
@@ -62,7 +64,7 @@ class Lent(Lease):
 
     async def before(self, query: object, values: object) -> None:
         if self.seats:
-            await self.seats.before(self.driver.text_of(query), values=values)
+            await self.seats.before(self.driver.text_of(query), None, values, self.is_hooked)
 
     def has_checks(self) -> bool:
         return bool(self.seats and self.seats.has_checks())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
@@ -9,7 +10,7 @@ from typing import Any
 from sqlalchemy.engine import Engine
 from sqlalchemy.pool import NullPool, QueuePool
 
-from .._core.settings import Server
+_PING = re.compile(r"\s*SELECT\s+1\s*;?\s*", re.IGNORECASE)
 
 
 def _applications(functions: Iterable[Any]) -> list[Any]:
@@ -33,11 +34,6 @@ def has_connect_hooks(engine: Engine) -> bool:
     return bool(_applications(engine.pool.dispatch.connect) or _makers(engine))
 
 
-def has_idle(engine: Engine) -> bool:
-    """Whether the pool has a connection that the server has accepted already."""
-    return isinstance(pool := engine.pool, QueuePool) and pool.checkedin() > 0
-
-
 def has_room(engine: Engine) -> bool:
     """Whether the pool would give a further connection at once."""
     if isinstance(pool := engine.pool, QueuePool):
@@ -50,10 +46,10 @@ class _NeedsServer(BaseException):
 
 
 class _Recorder:
-    """Stands for a connection, its cursors or its pool's record. It sends nothing, and takes only what sets nothing."""
+    """Stands for a connection, its cursors or its pool's record. It sends nothing, and takes only a ping."""
 
-    def __init__(self, real: Any, server: Server, refused: list[object], **attributes: object) -> None:
-        vars(self).update(attributes, _real=real, _server=server, _refused=refused)
+    def __init__(self, real: Any, refused: list[object], **attributes: object) -> None:
+        vars(self).update(attributes, _real=real, _refused=refused)
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:
@@ -71,10 +67,16 @@ class _Recorder:
         self._refused.append(what)
         raise _NeedsServer
 
-    def execute(self, statement: object, values: object = None) -> _Recorder:
-        if not isinstance(statement, str) or self._server.learn(statement, values):
+    def execute(self, statement: object, *_: object) -> _Recorder:
+        if not (isinstance(statement, str) and _PING.fullmatch(statement)):
             self._refuse(statement)
         return self
+
+    def fetchone(self) -> tuple[int]:
+        return (1,)
+
+    def fetchall(self) -> list[tuple[int]]:
+        return [(1,)]
 
     def __enter__(self) -> _Recorder:
         return self
@@ -86,11 +88,12 @@ class _Recorder:
 class Rehearsal:
     """Runs the listeners of a pool without a connection."""
 
-    def __init__(self, engine: Engine, server: Server, pooled: Any) -> None:
+    def __init__(self, engine: Engine, pooled: Any) -> None:
         self._pool = pool = engine.pool
         self._refused: list[object] = _makers(engine) if isinstance(pool, NullPool) else []
-        self._connection = connection = _Recorder(pooled.dbapi_connection, server, self._refused)
-        self._record = _Recorder(pooled, server, self._refused, info={}, record_info={}, dbapi_connection=connection)
+        self._connection = connection = _Recorder(pooled.dbapi_connection, self._refused)
+        notes = {"info": dict(pooled.info), "record_info": dict(pooled.record_info or {})}
+        self._record = _Recorder(pooled, self._refused, dbapi_connection=connection, **notes)
 
     def sets_nothing(self) -> bool:
         """It is False for good once they have asked for a change, because they may take that to have been made."""

@@ -17,7 +17,7 @@ from .._core.state import COMMITTED
 from .._drivers import PostgresDriver, Status
 from ._engines import GIVEN, scope_in, wait
 from ._lent import Lent
-from ._pool_hooks import Rehearsal, has_connect_hooks, has_hooks, has_idle, has_room
+from ._pool_hooks import Rehearsal, has_connect_hooks, has_hooks, has_room
 
 BEGINNING: ContextVar[bool] = ContextVar("covenant_beginning", default=False)
 """SQLAlchemy is running the listeners for the begin of a session's transaction."""
@@ -36,7 +36,7 @@ class Seating:
         """The settings of a transaction that the library has ended, although the application takes it to go on."""
         self._seat: Seat | None = None
         self._branch: Branch | None = None
-        self._is_new = self._is_lender = False
+        self._is_new = self._is_lender = self._is_held = False
         self.is_beginning_again = False
         """The listeners for a begin are running in a transaction that goes on."""
 
@@ -79,14 +79,23 @@ class Seating:
         lease = branch.lease
         if not (isinstance(lease, Lent) and (sharing := lease.seats) and self._server):
             return None
-        if not has_idle(self._engine):
+
+        def rehearsed() -> Settings | None:
             if sharing.base is None and branch.can_ask() and not branch.driver.is_busy():
                 with lease.in_turn(), branch.used(scope_in(branch.state)):
                     wait(branch.is_async, lambda _: sharing.read())
-            lease.rehearsal = lease.rehearsal or Rehearsal(self._engine, self._server, lease.pooled)
-            if (base := sharing.base) and not self._changed_in(base) and lease.rehearsal.sets_nothing():
-                return dict(base)
-        return self._ask_pool(branch)
+            lease.rehearsal = lease.rehearsal or Rehearsal(self._engine, lease.pooled)
+            base = sharing.base
+            return dict(base) if base and not self._changed_in(base) and lease.rehearsal.sets_nothing() else None
+
+        if not has_room(self._engine):
+            return rehearsed() or self._ask_pool(branch)
+        try:
+            return self._ask_pool(branch)
+        except Exception:
+            if found := rehearsed():
+                return found
+            raise
 
     def _ask_pool(self, branch: Branch) -> Settings:
         """The settings that a checkout gives now. It waits for no connection, because blocks like this one may have all."""
@@ -115,7 +124,8 @@ class Seating:
         """For a branch that has been opened on its connection."""
         if not self._server or branch.state.sharing_rule.is_shared:
             return None
-        sharing = Sharing(branch, self._server)
+        assert isinstance(branch.lease, Lent)
+        sharing, branch.lease.is_hooked = Sharing(branch, self._server), self.is_hooked()
         sharing.handle.origin = self.carried
         return sharing
 
@@ -128,6 +138,7 @@ class Seating:
         self._branch, self._seat, self._is_lender, self._is_new = branch, None, is_first, False
         if not sharing:
             return
+        self._is_held = is_held
         if is_first or (is_alone and own is None):
             carried = carried or sharing.handle.origin
         elif own is not None and (self.may_differ(is_held) or self.is_hooked()):
@@ -155,7 +166,8 @@ class Seating:
         if seat.origin and not (self._is_lender or seat is sharing.handle or self._server.is_complete(seat.origin)):
             add_variables(seat.origin, (self.ask_hooks(branch) or {}) if own is None else self._read(own))
         is_set_up = BEGINNING.get() or bool(self._engine.dispatch.begin and not seat.has_worked)
-        wait(branch.is_async, lambda _: sharing.before(text, seat, values, is_set_up))
+        is_watched = self._is_held or (seat is sharing.handle and self.is_hooked())
+        wait(branch.is_async, lambda _: sharing.before(text, seat, values, is_watched, is_set_up))
         return sharing
 
     def is_seated(self) -> bool:
@@ -169,11 +181,9 @@ class Seating:
         """What any connection of the pool has, if the branch's may differ from that."""
         lease = branch.lease
         assert isinstance(lease, Lent)
-        if not (sharing.in_base or lease.lender.is_set_up()):
-            return None
-        if sharing.base is None:
+        if sharing.base is None and (sharing.unseen or lease.lender.is_set_up()):
             wait(branch.is_async, lambda _: sharing.read())
-        if not self._changed_in(sharing.base or {}):
+        if not ((sharing.has_foreign_base() or lease.lender.is_set_up()) and self._changed_in(sharing.base or {})):
             return None
         lease.usual = lease.usual or self._ask_pool(branch)
         return lease.usual
@@ -192,7 +202,7 @@ class Seating:
     def expose(self) -> None:
         """The application has got the driver's connection, whose statements nobody sees."""
         if found := self._open():
-            found[0].in_base = found[0].in_base or (found[1] if found[0].base is None else None)
+            found[0].ran_unseen(found[1], None)
         else:
             self.is_set_up = True
 
@@ -227,7 +237,7 @@ class Seating:
         is_postgres = bool(lent and isinstance(lent.driver, PostgresDriver))
         if sharing and sharing.base and (sharing.is_shared or (is_postgres and sharing.current is not sharing.handle)):
             names = sharing.spoiled[Effect.LASTING]
-            if seat and not (is_closed or sharing.in_base):
+            if seat and not (is_closed or sharing.unseen):
                 names = names | (sharing.spoiled[Effect.HIDDEN] - seat.hidden())
             first = {name: sharing.base.get(name) for name in names}
             owed = first | owed | (sharing.left.lasting() if is_closed and not is_refused else {})

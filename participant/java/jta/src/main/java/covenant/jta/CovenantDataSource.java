@@ -5,7 +5,6 @@ import java.sql.Connection;
 import java.sql.DatabaseMetaData;
 import java.sql.SQLException;
 import java.sql.SQLFeatureNotSupportedException;
-import java.util.Optional;
 import java.util.logging.Logger;
 import javax.sql.DataSource;
 
@@ -32,10 +31,7 @@ public final class CovenantDataSource implements DataSource {
   /** Where the agent's tables of MySQL were found. */
   volatile MysqlHome home = MysqlHome.SELECTED;
 
-  private final PoolHooks hooks = new PoolHooks(this);
-
-  /** It is null until the framework has been asked. */
-  private Optional<ConnectionHook.SetUp> setUp;
+  final PoolHooks hooks = new PoolHooks(this);
 
   private final String name;
   private final DataSource pool;
@@ -102,17 +98,6 @@ public final class CovenantDataSource implements DataSource {
     }
   }
 
-  /** As {@link PoolHooks#setUp}, if the application's code runs for each connection. */
-  void setUp(ConnectionHook hook, Handle handle, Connection connection) throws SQLException {
-    Optional<ConnectionHook.SetUp> found;
-    synchronized (hooks) {
-      setUp = found = setUp == null ? Optional.ofNullable(hook.setUpOf(pool)) : setUp;
-    }
-    if (found.isPresent()) {
-      hooks.setUp(found.get(), handle, connection);
-    }
-  }
-
   @Override
   public Connection getConnection(String user, String password) throws SQLException {
     if (transactions.getTransaction() != null) {
@@ -130,7 +115,7 @@ public final class CovenantDataSource implements DataSource {
 
   Connection connect() throws SQLException {
     try {
-      return pool.getConnection();
+      return hooks.connect();
     } catch (SQLException | RuntimeException e) {
       Passwords.hide(name, pool, e);
       throw e;
@@ -162,9 +147,13 @@ public final class CovenantDataSource implements DataSource {
     };
   }
 
+  boolean followsSettings() {
+    return resource == null && setup.sharingRule != ConnectionSettings.SHARED;
+  }
+
   /** Null for a database whose settings are not followed. */
   Settings settingsOf(Connection connection) throws SQLException {
-    if (resource != null || setup.sharingRule == ConnectionSettings.SHARED) {
+    if (!followsSettings()) {
       return null;
     }
     if (product == null) {

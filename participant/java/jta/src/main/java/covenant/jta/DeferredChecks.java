@@ -6,13 +6,12 @@ import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
-import java.util.TreeMap;
 import java.util.TreeSet;
-import java.util.stream.Collectors;
 
 /**
  * Gives PostgreSQL's deferred triggers the settings of the statements that caused them. A turn is
@@ -21,25 +20,34 @@ import java.util.stream.Collectors;
  */
 final class DeferredChecks {
   private static final String CAN_TELL =
-      "SELECT 'can', (has_table_privilege('public', 'pg_constraint', 'SELECT')"
-          + " AND has_table_privilege('public', 'pg_locks', 'SELECT')"
-          + " AND current_setting('track_counts')::bool)::text";
+      """
+      SELECT 'can', (bool_and(has_table_privilege('public', t, 'SELECT'))
+      AND current_setting('track_counts')::bool)::text
+      FROM unnest('{pg_constraint,pg_trigger,pg_locks}'::text[]) t""";
 
   /** The counts may include earlier transactions, so the locks tell what this one has written. */
   private static final String CHANGED_ROWS =
       """
-      SELECT CASE WHEN has_schema_privilege(connamespace, 'USAGE')
-      THEN connamespace::regnamespace || '.' || quote_ident(conname) ELSE '' END,
-      sum(pg_stat_get_xact_tuples_inserted(conrelid) + pg_stat_get_xact_tuples_updated(conrelid)
-      + pg_stat_get_xact_tuples_deleted(conrelid)) FROM pg_constraint
-      WHERE contype = 't' AND condeferrable AND conrelid = ANY (ARRAY(SELECT relation FROM pg_locks
-      WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock')) GROUP BY 1
-      UNION ALL SELECT NULL, set_config('covenant.notes', '%d', true)::numeric""";
+      SELECT connamespace::regnamespace || '.' || quote_ident(conname),
+      sum((tgtype & 4) * pg_stat_get_xact_tuples_inserted(tgrelid)
+      + (tgtype & 8) * pg_stat_get_xact_tuples_deleted(tgrelid)
+      + (tgtype & 16) * pg_stat_get_xact_tuples_updated(tgrelid))
+      || ' ' || bool_and(has_schema_privilege(connamespace, 'USAGE'))
+      FROM pg_trigger JOIN pg_constraint c ON c.oid = tgconstraint
+      WHERE contype = 't' AND condeferrable AND tgenabled <> 'D' AND tgrelid = ANY (ARRAY(
+      SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock'))
+      GROUP BY 1 UNION ALL SELECT NULL, set_config('covenant.notes', '%d', true)""";
 
-  private record Cause(String trigger, Object turn, int note) {}
+  /** One transaction of one seat. */
+  static final class Turn {
+    /** A manager has committed it, so what others set later is not shared with it. */
+    volatile boolean hasEnded;
+  }
 
-  /** It stands for the triggers that cannot be run by their names. */
-  private static final String UNNAMED = "";
+  /** It stands for a turn that has the last settings. */
+  private static final Turn LAST = new Turn();
+
+  private record Cause(String trigger, Turn turn, int note, boolean canName) {}
 
   /** Another role may lack the rights on the agent's tables. */
   private static final List<String> ROLES = List.of("role", "session_authorization");
@@ -52,7 +60,10 @@ final class DeferredChecks {
   private final Branch branch;
 
   /** The last turn that has written or changed a setting. */
-  private Object turn;
+  private Turn turn;
+
+  /** The first one that has written since the last note. */
+  private Turn firstWriter;
 
   /** A rollback has followed the last note. */
   private boolean isStale;
@@ -61,14 +72,18 @@ final class DeferredChecks {
   private Boolean canTell;
   private Map<String, String> changedRows = Map.of();
   private final List<Cause> causes = new ArrayList<>();
-  private final Map<Object, Map<String, String>> settings = new HashMap<>();
+  private final Map<Turn, Map<String, String>> settings = new HashMap<>();
+
+  /** What the session had before any seat changed it, as far as a turn may need that. */
+  private final Map<String, String> base = new HashMap<>();
 
   DeferredChecks(Branch branch) {
     this.branch = branch;
   }
 
   /** Follows a statement. Any query may write, but only a write takes the turn. */
-  void ran(Object by, boolean isWrite) {
+  void ran(Turn by, boolean isWrite) {
+    firstWriter = isWrite && firstWriter == null ? by : firstWriter;
     turn = isWrite || turn == null ? by : turn;
   }
 
@@ -81,46 +96,58 @@ final class DeferredChecks {
   void catchUp() throws SQLException {
     if (isStale) {
       // A rollback takes this number back to what it was at the savepoint.
-      String number = new Settings(branch.connection(), false).read("covenant.notes");
+      String number = server().read("covenant.notes");
       int kept = Integer.parseInt("0" + Objects.toString(number, ""));
       isStale = false;
       if (kept < notes) {
-        // The first note after the savepoint may have older rows too.
-        causes.removeIf(cause -> cause.note > kept + 1);
         turn = null;
-        noteCauses(null);
+        noteCauses(null, List.of());
+        // The first note after the savepoint may have older rows too.
+        causes.removeIf(one -> one.note > kept + 1 || !changedRows.containsKey(one.trigger));
       }
     }
   }
 
-  /** Comes before the settings change for a turn. */
-  void beforeChange(Object next, boolean hasChanges, Actual actual) throws SQLException {
-    boolean hasRun = branch instanceof PostgresBranch postgres && postgres.hasQuery;
-    if (turn != next && hasRun && (notes > 0 || (turn != null && hasChanges))) {
-      noteCauses(actual);
+  /** Comes before a setting changes for a turn. {@code isFirst} says that none has changed it. */
+  void beforeChange(Turn next, String name, boolean isFirst, Actual actual) throws SQLException {
+    if (branch instanceof PostgresBranch postgres && postgres.hasQuery) {
+      if (turn != next && (turn != null || notes > 0)) {
+        noteCauses(actual, turn == null ? List.of() : List.of(turn));
+      } else if (firstWriter != null && firstWriter != next) {
+        // The rows may be those of an earlier turn, or those of this one.
+        noteCauses(actual, List.of(firstWriter, LAST));
+      }
+      if (isFirst && !causes.isEmpty() && !base.containsKey(name)) {
+        base.put(name, server().read(name));
+      }
     }
     turn = next;
   }
 
-  private void noteCauses(Actual actual) throws SQLException {
-    Settings server = new Settings(branch.connection(), false);
+  private Settings server() {
+    return new Settings(branch.connection(), false);
+  }
+
+  private void noteCauses(Actual actual, List<Turn> turns) throws SQLException {
     if (canTell == null) {
-      canTell = server.pairs(CAN_TELL).containsValue("true");
+      canTell = server().pairs(CAN_TELL).containsValue("true");
     }
-    Map<String, String> before = changedRows;
     notes++;
-    changedRows =
-        canTell ? server.pairs(CHANGED_ROWS.formatted(notes)) : Map.of(UNNAMED, "" + notes);
+    firstWriter = null;
+    Map<String, String> found =
+        canTell ? server().pairs(CHANGED_ROWS.formatted(notes)) : Map.of("any", notes + " false");
+    Map<String, String> before = changedRows;
+    changedRows = new HashMap<>();
     int count = causes.size();
-    for (String name : changedRows.keySet()) {
-      if (name != null
-          && turn != null
-          && !changedRows.get(name).equals(before.getOrDefault(name, "0"))) {
-        causes.add(new Cause(name, turn, notes));
+    for (String name : found.keySet().stream().filter(Objects::nonNull).sorted().toList()) {
+      String[] rows = found.get(name).split(" ");
+      changedRows.put(name, rows[0]);
+      if (!rows[0].equals(before.getOrDefault(name, "0"))) {
+        turns.forEach(one -> causes.add(new Cause(name, one, notes, rows[1].equals("true"))));
       }
     }
-    if (causes.size() > count || settings.containsKey(turn)) {
-      settings.put(turn, actual.read());
+    if (!turns.isEmpty() && (causes.size() > count || settings.containsKey(turns.get(0)))) {
+      settings.put(turns.get(0), actual.read());
     }
   }
 
@@ -131,51 +158,66 @@ final class DeferredChecks {
     }
     branch.checkStatements();
     catchUp();
-    noteCauses(reader);
-    Settings server = new Settings(branch.connection(), false);
+    noteCauses(reader, turn == null ? List.of() : List.of(turn));
     Map<String, String> last = reader.read();
     for (Map<String, String> own : settings.values()) {
       for (String name : own.keySet()) {
         if (!last.containsKey(name)) {
-          last.put(name, server.read(name));
+          last.put(name, server().read(name));
         }
       }
     }
     Set<String> mixed = new TreeSet<>();
-    TreeMap<String, Map<String, String>> wanted = new TreeMap<>();
-    causes.stream()
-        .filter(cause -> changedRows.containsKey(cause.trigger))
-        .collect(Collectors.groupingBy(Cause::trigger))
-        .forEach((name, own) -> wanted.put(name, agreed(own, last, mixed)));
-    var atCommit = new HashMap<>(wanted.isEmpty() ? last : wanted.firstEntry().getValue());
-    ROLES.stream().filter(last::containsKey).forEach(role -> atCommit.put(role, last.get(role)));
-    mixed.addAll(difference(wanted.getOrDefault(UNNAMED, atCommit), atCommit).keySet());
-    wanted.remove(UNNAMED);
-    report(mixed);
-    Map<String, String> actual = last;
-    for (var trigger : wanted.entrySet()) {
-      if (!trigger.getValue().equals(atCommit)) {
-        server.write(difference(actual, trigger.getValue()), true);
-        Branch.run(branch.connection(), "SET CONSTRAINTS " + trigger.getKey() + " IMMEDIATE");
-        actual = trigger.getValue();
+    Map<String, Map<String, String>> named = new LinkedHashMap<>();
+    Map<String, Map<String, String>> unnamed = new LinkedHashMap<>();
+    for (Cause one : causes) {
+      if (changedRows.containsKey(one.trigger)) {
+        (one.canName ? named : unnamed)
+            .computeIfAbsent(one.trigger, name -> wanted(name, last, mixed));
       }
     }
-    server.write(difference(actual, atCommit), true);
+    Map<String, String> atCommit = new HashMap<>(last);
+    named.values().forEach(atCommit::putAll);
+    unnamed.values().forEach(atCommit::putAll);
+    ROLES.stream().filter(last::containsKey).forEach(role -> atCommit.put(role, last.get(role)));
+    unnamed.values().forEach(one -> mixed.addAll(difference(one, atCommit).keySet()));
+    report(mixed);
+    // The server keeps the order of the triggers in one statement.
+    Map<Map<String, String>, String> groups = new LinkedHashMap<>();
+    named.keySet().removeAll(unnamed.keySet());
+    named.forEach((name, wanted) -> groups.merge(wanted, name, (a, b) -> a + ", " + b));
+    groups.remove(atCommit);
+    Map<String, String> actual = last;
+    for (var group : groups.entrySet()) {
+      server().write(difference(actual, group.getKey()), true);
+      Branch.run(branch.connection(), "SET CONSTRAINTS " + group.getValue() + " IMMEDIATE");
+      actual = group.getKey();
+    }
+    server().write(difference(actual, atCommit), true);
   }
 
-  /** The values on which the turns agree, and the last ones otherwise. */
-  private Map<String, String> agreed(List<Cause> own, Map<String, String> last, Set<String> mixed) {
-    Map<String, String> agreed = new HashMap<>(last);
+  /** It adds the settings on which the turns of the trigger disagree to {@code mixed}. */
+  private Map<String, String> wanted(String trigger, Map<String, String> last, Set<String> mixed) {
+    Map<String, String> wanted = new HashMap<>(last);
     for (String name : last.keySet()) {
       Set<String> values = new HashSet<>();
-      own.forEach(one -> values.add(settings.get(one.turn).getOrDefault(name, last.get(name))));
-      if (values.size() == 1) {
-        agreed.put(name, values.iterator().next());
-      } else {
+      for (Cause one : causes) {
+        if (one.trigger.equals(trigger)) {
+          String shared = (one.turn.hasEnded && base.containsKey(name) ? base : last).get(name);
+          values.add(
+              Objects.toString(
+                  settings.getOrDefault(one.turn, last).getOrDefault(name, shared), ""));
+        }
+      }
+      if (values.size() > 1) {
         mixed.add(name);
+        values.removeIf(one -> ROLES.contains(name) || one.isEmpty() || one.equals(base.get(name)));
+      }
+      if (values.size() == 1 && !values.contains(Objects.toString(last.get(name), ""))) {
+        wanted.put(name, values.iterator().next());
       }
     }
-    return agreed;
+    return wanted;
   }
 
   private static Map<String, String> difference(Map<String, String> old, Map<String, String> next) {

@@ -270,8 +270,7 @@ final class GuardedCall {
     if (!steps.isEmpty()) {
       branch.sharing.after(seat, steps, kind.isExecution(), origin.scope);
     } else if (kind.isExecution()) {
-      branch.sharing.ran(
-          seat, sql == null || !sql.stripLeading().regionMatches(true, 0, "SELECT", 0, 6));
+      branch.sharing.ran(seat, sql);
     }
     return result;
   }

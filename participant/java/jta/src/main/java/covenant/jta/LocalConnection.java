@@ -124,7 +124,8 @@ final class LocalConnection implements InvocationHandler {
               || (handle != null && !hasOwnSession());
       if (mayHaveJoined && !isApart() && hook.end(this::isBehind, name.equals("commit"))) {
         belongTo(owner == Owner.APPLICATION ? Owner.GUEST : owner);
-        seat.turn = new Object();
+        seat.turn.hasEnded = true;
+        seat.turn = new DeferredChecks.Turn();
         return null;
       }
       if (current == null && owner == Owner.GUEST && (handle == null || handle.isIdle())) {
@@ -279,7 +280,7 @@ final class LocalConnection implements InvocationHandler {
     boolean isFurther = !seat.hasWorked && current.core.has(source);
     Handle session = source.within(current, seat);
     if (isFurther) {
-      source.setUp(hook, session, Guard.connection(session));
+      source.hooks.setUp(session);
     }
     take(session);
   }

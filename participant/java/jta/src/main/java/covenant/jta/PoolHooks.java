@@ -2,165 +2,269 @@ package covenant.jta;
 
 import static java.lang.System.Logger.Level.DEBUG;
 import static java.lang.System.Logger.Level.WARNING;
+import static java.util.concurrent.TimeUnit.SECONDS;
 
+import covenant.jta.ConnectionHook.Checkout;
 import covenant.jta.ConnectionHook.SetUp;
+import covenant.jta.Recorder.Sent;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.time.Duration;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
-import java.util.TreeSet;
-import java.util.regex.MatchResult;
-import java.util.regex.Pattern;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Stream;
 
 /**
  * Gives a further connection of a transaction the settings that the application's DataSource would
- * have given it, although it shares the session of an earlier one.
+ * have given it, although it shares the session of an earlier one. docs/internals/tenants.md has
+ * the rule.
  */
 final class PoolHooks {
-  private static final Duration CATALOG_AGE = Duration.ofMinutes(1);
-  private static final int MAX_VARIABLES = 256;
+  /** The longest wait for the DataSource, which may wait for what this transaction holds. */
+  private static final int WAIT_SECONDS = 2;
 
-  /** Gives a clause that puts an empty table in the place of each catalog that is hidden. */
-  private static final String WITHOUT_HIDDEN =
-      """
-      SELECT 'with', coalesce('WITH ' || string_agg(t || ' AS (SELECT (NULL::' || t || ').*)', ', '), '')
-      FROM unnest('{pg_proc,pg_policy,pg_attrdef,pg_rewrite}'::text[]) t
-      WHERE NOT has_table_privilege(t, 'SELECT')""";
+  /** What another connection of the DataSource has. */
+  final class Origin {
+    private final Map<String, String> values;
 
-  /**
-   * pg_get_expr would wait for the lock of each table, so the constants are read from the stored
-   * trees. 2077 and 3294 are the ids of current_setting, and an application's begin at 16384.
-   */
-  private static final String POSTGRES_CATALOG =
-      """
-       SELECT DISTINCT lower(found[1]), '' FROM (SELECT prosrc FROM pg_proc WHERE oid >= 16384
-      UNION SELECT 'current_setting(''' || (SELECT string_agg(chr(code::int), '' ORDER BY at)
-      FROM unnest(string_to_array(bytes, ' ')) WITH ORDINALITY u (code, at)
-      WHERE at > 4 AND code::int BETWEEN 32 AND 126) || '''' FROM (SELECT DISTINCT
-      (regexp_matches(tree, ':funcid (?:2077|3294) [^[]*[[] ([-0-9 ]+) []]', 'g'))[1]
-      FROM (SELECT concat(polqual, polwithcheck) FROM pg_policy
-      UNION ALL SELECT adbin::text FROM pg_attrdef
-      UNION ALL SELECT ev_action::text FROM pg_rewrite WHERE oid >= 16384
-      UNION ALL SELECT to_jsonb(p) ->> 'prosqlbody' FROM pg_proc p WHERE oid >= 16384 AND prosrc = ''
-      ) t (tree)) b (bytes)) s (text), regexp_matches(text,
-      '(?:current_setting|set_config) *[(][[:space:]]*''([a-z_][a-z0-9_]*(?:[.][a-z_][a-z0-9_]*)+)''', 'gi') found""";
+    /** Further settings to compare. It is null if the values need no comparing. */
+    private final Set<String> names;
 
-  private static final String POSTGRES_SETTINGS =
-      "SELECT lower(name), setting FROM pg_settings WHERE source = 'session' UNION ALL SELECT name,"
-          + " nullif(current_setting(name, true), '') FROM unnest('{%s}'::text[]) name";
+    /** The DataSource is known to have chosen, so also a default counts. */
+    private final boolean isSure;
 
-  private static final String MYSQL_CATALOG =
-      """
-      SELECT routine_definition, '' FROM information_schema.routines WHERE routine_schema = DATABASE()
-      UNION ALL SELECT action_statement, '' FROM information_schema.triggers
-      WHERE event_object_schema = DATABASE()""";
+    private Origin(Map<String, String> values, Set<String> names, boolean isSure) {
+      this.values = values;
+      this.names = names;
+      this.isSure = isSure;
+    }
 
-  private static final Pattern USER_VARIABLE = Pattern.compile("(?<![@\\w])@\\w{1,64}\\b");
+    /** The values that a session lacks, and those of {@code hooked}. */
+    Map<String, String> chosenIn(Settings session, Set<String> hooked) throws SQLException {
+      if (names == null) {
+        return values;
+      }
+      Map<String, String> now = all.read(session, names);
+      Map<String, String> chosen = new HashMap<>();
+      for (String name : Stream.of(values, now).flatMap(one -> one.keySet().stream()).toList()) {
+        String value = values.get(name);
+        boolean differs = !Objects.equals(value, now.get(name)) && (isSure || value != null);
+        if (differs || hooked.contains(name)) {
+          chosen.put(name, value);
+        }
+      }
+      return chosen;
+    }
+  }
+
+  private record Rehearsal(Recorder recorder, Connection session) {}
 
   private final CovenantDataSource source;
-  private volatile List<String> names;
-  private volatile long namesAt;
+  private final AllSettings all = new AllSettings();
+  private final ThreadLocal<Rehearsal> rehearsal = new ThreadLocal<>();
+  private final ThreadLocal<Recorder> recording = new ThreadLocal<>();
 
-  /** The DataSource was seen to give two connections of a transaction different settings. */
-  private volatile boolean hasChosen;
+  /** What the pool's connections have before the application's code changes it. */
+  private final Map<String, Optional<String>> usual = new ConcurrentHashMap<>();
+
+  private volatile boolean wasLookedFor;
+
+  /** Null if none of the application's code runs for a connection. */
+  private volatile SetUp hook;
+
+  /** It has waited in vain, and is not known to set anything, so it is not run again. */
+  private volatile boolean isGivenUp;
 
   PoolHooks(CovenantDataSource source) {
     this.source = source;
   }
 
+  /** Takes a connection from the pool, and notes what the application's code sends on it. */
+  Connection connect() throws SQLException {
+    if (!wasLookedFor) {
+      find(source.transactions.connectionHook);
+    }
+    Checkout pool = source.pool()::getConnection;
+    return hook == null ? pool.connect() : recorded(pool);
+  }
+
+  private Connection recorded(Checkout code) throws SQLException {
+    Recorder recorder = new Recorder(this::noteUsual);
+    recording.set(recorder);
+    try {
+      return code.connect();
+    } finally {
+      recorder.isOver = true;
+      recording.remove();
+    }
+  }
+
+  private void noteUsual(Sent call, Connection real) throws SQLException {
+    Settings settings = source.settingsOf(real);
+    for (String name : settings == null ? List.<String>of() : call.names(settings.isMysql())) {
+      if (!usual.containsKey(name)) {
+        boolean mayQuery = settings.isMysql() || real.getAutoCommit();
+        usual.put(
+            name, Optional.ofNullable(mayQuery ? settings.read(name) : settings.show(name, false)));
+      }
+    }
+  }
+
+  private synchronized void find(ConnectionHook framework) {
+    if (!wasLookedFor && framework != null && source.followsSettings()) {
+      SetUp found = framework.setUpOf(source.pool());
+      if (found != null) {
+        found.intercept(this::beneath, this::recorded);
+      }
+      hook = found;
+    }
+    wasLookedFor = framework != null;
+  }
+
+  private Connection beneath(Checkout pool) throws SQLException {
+    if (rehearsal.get() != null) {
+      return rehearsal.get().recorder.around(null, rehearsal.get().session);
+    }
+    Connection real = pool.connect();
+    return recording.get() == null ? real : recording.get().around(real, real);
+  }
+
   /** Comes before the first use of a connection whose branch had a session already. */
-  void setUp(SetUp hook, Handle handle, Connection connection) throws SQLException {
-    if (handle.settings() == null) {
+  void setUp(Handle handle) throws SQLException {
+    if (hook == null || handle.settings() == null) {
       return;
     }
+    Branch branch = handle.tie.branch();
+    boolean isMysql = handle.settings().isMysql();
+    List<Sent> first = sentOn(branch.connection());
+    List<Sent> own =
+        first == null || (isGivenUp && first.isEmpty()) ? null : rehearse(branch.connection());
+    if (own == null) {
+      askPool(handle, Set.of(), false);
+      return;
+    }
+    Set<String> names = namesIn(own, isMysql);
+    List<Sent> differing =
+        Stream.concat(first.stream(), own.stream())
+            .filter(one -> !first.contains(one) || !own.contains(one))
+            .toList();
+    Set<String> unset = namesIn(first, isMysql);
+    if (differing.stream().anyMatch(Sent::isOpaque)) {
+      names.addAll(unset);
+      askPool(handle, names, true);
+    } else if (!namesIn(differing, isMysql).isEmpty()) {
+      unset.removeAll(names);
+      Map<String, String> values = new HashMap<>();
+      unset.forEach(name -> values.put(name, usual.get(name).orElse(null)));
+      handle.seat.origin = new Origin(values, null, true);
+      repeat(own, handle, isMysql);
+    }
+  }
+
+  private static void repeat(List<Sent> calls, Handle handle, boolean isMysql) throws SQLException {
     handle.seat.isBeingSetUp = true;
-    boolean hasRun;
     try {
-      hasRun = hook.runOn(connection);
+      for (Sent one : calls) {
+        if (!one.names(isMysql).isEmpty()) {
+          one.sendOn(Guard.connection(handle));
+        }
+      }
     } finally {
       handle.seat.isBeingSetUp = false;
     }
-    if (!handle.seat.wasSetUp) {
-      askPool(hook, handle, hasRun);
-    }
   }
 
-  private void askPool(SetUp hook, Handle handle, boolean hasRun) throws SQLException {
-    Branch branch = handle.tie.branch();
-    Map<String, String> wanted = hook.hasRoom() ? ofAnother() : null;
-    if (wanted != null) {
-      branch.use.lock();
-      try {
-        hasChosen |= branch.sharing.beginWith(handle.seat, wanted, () -> read(handle.settings()));
-      } finally {
-        branch.use.unlock();
-      }
-    } else if (!hasRun) {
-      Setup setup = branch.core.setup;
-      String why = "its pool has no further connection to show what the DataSource would set";
-      if (hasChosen || setup.sharingRule == ConnectionSettings.STRICT) {
-        throw branch.state.fail(Settings.refusal(source.name(), new SQLException(why))).forJdbc();
-      }
-      if (setup.warnings.add("full pool")) {
-        String what =
-            "a connection to {0} has the settings of an earlier one, because {1}; if that chooses"
-                + " tenants, do so in a DelegatingDataSource";
-        Background.LOG.log(WARNING, what, source.name(), why);
-      }
-    }
+  private static Set<String> namesIn(List<Sent> calls, boolean isMysql) {
+    Set<String> names = new HashSet<>();
+    calls.forEach(one -> names.addAll(one.names(isMysql)));
+    return names;
   }
 
-  /** The settings of the connection that the DataSource gives now, or null if it gives none. */
-  private Map<String, String> ofAnother() {
-    try (Connection other = source.connect()) {
-      Settings settings = source.settingsOf(other);
-      Map<String, String> found = read(settings);
-      if (!other.getAutoCommit()) {
-        other.rollback();
-      }
-      return found;
-    } catch (SQLException e) {
-      Background.LOG.log(DEBUG, "a pool gave no further connection", e);
+  /** Null if the application's code has got its connection elsewhere. */
+  private static List<Sent> sentOn(Connection session) {
+    try {
+      return session.isWrapperFor(Recorder.class) ? session.unwrap(Recorder.class).sent : null;
+    } catch (SQLException | RuntimeException e) {
       return null;
     }
   }
 
-  private Map<String, String> read(Settings settings) throws SQLException {
-    if (names == null || System.nanoTime() - namesAt > CATALOG_AGE.toNanos()) {
-      namesAt = System.nanoTime();
-      names = namesIn(settings);
+  /** What the application's code would send now, or null if it does not run without a server. */
+  private List<Sent> rehearse(Connection session) {
+    Recorder recorder = new Recorder(this::noteUsual);
+    rehearsal.set(new Rehearsal(recorder, session));
+    // A wrapper may count its open connections.
+    try (Connection made = briefly(() -> source.pool().getConnection())) {
+      // A lazy proxy runs that code only now.
+      recorder.isOver = made.isWrapperFor(Recorder.class);
+    } catch (SQLException | RuntimeException e) {
+      Background.LOG.log(DEBUG, "a DataSource does not work without a server", e);
+    } finally {
+      rehearsal.remove();
     }
-    if (!settings.isMysql()) {
-      var found = settings.pairs(POSTGRES_SETTINGS.formatted(String.join(",", names)));
-      found.keySet().removeIf(name -> !SettingTexts.isFollowed(name));
-      return found;
-    }
-    Map<String, String> found = new HashMap<>();
-    for (String name : names) {
-      found.put(name, settings.read(name));
-    }
-    return found;
+    return recorder.isOver ? recorder.sent : null;
   }
 
-  private static List<String> namesIn(Settings settings) throws SQLException {
-    TreeSet<String> found = new TreeSet<>();
-    if (settings.isMysql()) {
-      for (String text : settings.pairs(MYSQL_CATALOG).keySet()) {
-        USER_VARIABLE.matcher("" + text).results().map(MatchResult::group).forEach(found::add);
+  /** The application's code must run in its own thread, so only an interrupt can end its wait. */
+  private Connection briefly(Checkout checkout) throws SQLException {
+    Thread caller = Thread.currentThread();
+    CompletableFuture<Void> alarm = new CompletableFuture<Void>().orTimeout(WAIT_SECONDS, SECONDS);
+    CompletableFuture<Boolean> hasRung =
+        alarm.handle(
+            (unused, late) -> {
+              if (late != null) {
+                caller.interrupt();
+              }
+              return late != null;
+            });
+    try {
+      return checkout.connect();
+    } finally {
+      alarm.complete(null);
+      if (hasRung.join()) {
+        Thread.interrupted();
+        isGivenUp = true;
       }
-    } else {
-      String hidden = settings.pairs(WITHOUT_HIDDEN).get("with");
-      found.addAll(settings.pairs(hidden + POSTGRES_CATALOG).keySet());
     }
-    while (found.size() > MAX_VARIABLES) {
-      found.pollLast();
+  }
+
+  private void askPool(Handle handle, Set<String> names, boolean isSure) throws SQLException {
+    Branch branch = handle.tie.branch();
+    Map<String, String> values = hook.hasRoom() && (isSure || !isGivenUp) ? ofAnother(names) : null;
+    // What a function has set on the session would be taken for the DataSource's choice.
+    if (values != null && (isSure || branch.sharing.caller == null || !all.hasSetters)) {
+      handle.seat.origin = new Origin(values, names, isSure);
+      return;
     }
-    found.addAll(
-        settings.isMysql()
-            ? List.of("catalog", "database", "role", "time_zone", "sql_mode")
-            : List.of("search_path", "role"));
-    return List.copyOf(found);
+    String why = "no further connection can show what the DataSource would set";
+    if (isSure || branch.core.setup.sharingRule == ConnectionSettings.STRICT) {
+      throw branch.state.fail(Settings.refusal(source.name(), new SQLException(why))).forJdbc();
+    }
+    if (branch.core.setup.warnings.add("pool's hook")) {
+      String what =
+          "a connection to {0} has the settings of an earlier one, because {1}; if that chooses"
+              + " tenants, do so in a DelegatingDataSource";
+      Background.LOG.log(WARNING, what, source.name(), why);
+    }
+  }
+
+  /** The settings of the connection that the DataSource gives now, or null if it gives none. */
+  private Map<String, String> ofAnother(Set<String> names) {
+    try (Connection other = briefly(source::connect)) {
+      Map<String, String> found = all.read(source.settingsOf(other), names);
+      if (!other.getAutoCommit()) {
+        other.rollback();
+      }
+      return found;
+    } catch (SQLException | RuntimeException e) {
+      Background.LOG.log(DEBUG, "a pool gave no further connection", e);
+      return null;
+    }
   }
 }

@@ -19,13 +19,14 @@ final class Seat {
   /** SQL has chosen its schema since the last setter, which must not be repeated then. */
   volatile boolean hasSchemaBySql;
 
-  /** The application's DataSource is running for it, or has set something on it. */
+  /** The application's DataSource is choosing its settings. */
   volatile boolean isBeingSetUp;
 
-  volatile boolean wasSetUp;
+  /** What another connection of its DataSource has, until its first statement. Else null. */
+  volatile PoolHooks.Origin origin;
 
-  /** It stands for the transaction that the application takes it to be in. */
-  volatile Object turn = new Object();
+  /** The transaction that the application takes it to be in. */
+  volatile DeferredChecks.Turn turn = new DeferredChecks.Turn();
 
   /** What it has set on the session that it has to itself. */
   private final Set<String> onOwn = new HashSet<>();

@@ -8,7 +8,6 @@ import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.Set;
 import java.util.function.Predicate;
 
@@ -25,6 +24,9 @@ final class Sharing {
     String value;
     boolean isRead;
     boolean isLocal;
+
+    /** The DataSource has chosen it for that seat alone. */
+    boolean isHooked;
 
     /** Its seat has set another lasting value since, which a rollback may have undone. */
     boolean isReplaced;
@@ -61,11 +63,11 @@ final class Sharing {
   /** The seat that has lent its session, or null. */
   private Seat owner;
 
-  /** The seat that has what the DataSource has set on the session. */
-  private Seat first;
+  /** What the session had before the DataSource chose for a later seat. */
+  private final Map<String, Change> beneathHooks = new HashMap<>();
 
-  /** The settings that the DataSource has chosen for later seats. */
-  private final Set<String> hooked = new HashSet<>();
+  /** The last turn that has called a function, which may have changed any setting. Or null. */
+  DeferredChecks.Turn caller;
 
   private final DeferredChecks checks;
 
@@ -80,14 +82,13 @@ final class Sharing {
   }
 
   void belongTo(Seat seat) {
-    owner = first = seat;
+    owner = seat;
     seat.onOwn().forEach(name -> actual.put(name, add(seat, name)));
     lasting.putAll(actual);
   }
 
   /** Gives the session a seat's settings, and saves those that its call will replace. */
   void before(Seat seat, List<Step> steps, String sql) throws SQLException {
-    first = first == null && !seat.isBeingSetUp ? seat : first;
     if (!chosen.containsKey(seat)) {
       seat.carried().forEach((name, value) -> know(add(seat, name), value));
     }
@@ -97,16 +98,17 @@ final class Sharing {
     }
     try {
       checks.catchUp();
-      if (chosen.containsKey(seat) && !mustPrecedeSnapshot(sql)) {
+      boolean isDue = chosen.containsKey(seat) || seat.origin != null || !beneathHooks.isEmpty();
+      if (isDue && !mustPrecedeSnapshot(sql)) {
+        takeOrigin(seat);
         sit(seat);
       }
       for (Step step : steps) {
         for (String name : namesOf(step)) {
           if (seat.isBeingSetUp) {
-            seat.wasSetUp = true;
-            hook(name);
+            beforeHook(name);
           }
-          beforeChange(seat);
+          beforeChange(seat, name);
           save(name, seat, step.action() == Action.SET_LOCAL);
         }
       }
@@ -119,43 +121,48 @@ final class Sharing {
     }
   }
 
-  /**
-   * Gives a new seat what another connection of its DataSource has, unless a statement has set that
-   * for all. It returns whether the DataSource is seen to choose.
-   */
-  boolean beginWith(Seat seat, Map<String, String> origin, DeferredChecks.Actual session)
-      throws SQLException {
-    Map<String, String> now = lacksSnapshot() ? null : session.read();
-    Set<String> names = new HashSet<>(origin.keySet());
-    names.addAll(now == null ? hooked : now.keySet());
-    boolean chooses = false;
-    for (String name : names) {
-      boolean differs = now == null || !Objects.equals(now.get(name), origin.get(name));
-      if (hooked.contains(name) || (differs && !actual.containsKey(name))) {
-        hook(name);
-        seat.carry(name, origin.get(name));
-        chooses |= differs && now != null;
-      }
+  /** Gives a new seat what its DataSource has chosen, unless a statement has set that. */
+  private void takeOrigin(Seat seat) throws SQLException {
+    PoolHooks.Origin origin = seat.origin;
+    if (origin == null) {
+      return;
     }
-    return chooses;
-  }
-
-  /** The first seat must get back what the DataSource has given it, and so must the pool. */
-  private void hook(String name) throws SQLException {
-    if (hooked.add(name) && !actual.containsKey(name)) {
-      base.put(name, read(name, false));
-      if (first != null) {
-        Change change = add(first, name);
-        change.value = base.get(name);
-        change.isRead = true;
-        actual.put(name, change);
-        lasting.put(name, change);
+    seat.origin = null;
+    for (var setting : origin.chosenIn(settings(), beneathHooks.keySet()).entrySet()) {
+      String name = setting.getKey();
+      Change now = actual.get(name);
+      boolean isSet = now != null && !now.isHooked && now != beneathHooks.get(name);
+      if (!isSet && !chosen.getOrDefault(seat, Map.of()).containsKey(name)) {
+        beforeHook(name);
+        Change change = add(seat, name);
+        change.isHooked = change.isRead = true;
+        change.value = setting.getValue();
       }
     }
   }
 
-  private void beforeChange(Seat seat) throws SQLException {
-    checks.beforeChange(seat.turn, !actual.isEmpty(), this::readActual);
+  /** Other seats must get back what the session has, and so must the pool. */
+  private void beforeHook(String name) throws SQLException {
+    Change now = actual.get(name);
+    if (now == null) {
+      now = new Change();
+      now.name = name;
+      now.seat = new Seat();
+      know(now, read(name, false));
+      base.putIfAbsent(name, now.value);
+      actual.put(name, now);
+    } else if (!now.isRead) {
+      know(now, read(name, true));
+    }
+    if (!now.isHooked) {
+      beneathHooks.put(name, now);
+    }
+  }
+
+  private void beforeChange(Seat seat, String name) throws SQLException {
+    Change now = actual.get(name);
+    boolean isFirst = (now == null || now == beneathHooks.get(name)) && caller != seat.turn;
+    checks.beforeChange(seat.turn, name, isFirst, this::readActual);
   }
 
   private Map<String, String> readActual() throws SQLException {
@@ -170,14 +177,21 @@ final class Sharing {
   }
 
   /** Learns from a statement that sets nothing. */
-  void ran(Seat seat, boolean isWrite) {
+  void ran(Seat seat, String sql) {
     seat.hasWorked = true;
-    checks.ran(seat.turn, isWrite);
+    caller = sql != null && Recorder.CALL.matcher(sql).lookingAt() ? seat.turn : caller;
+    checks.ran(
+        seat.turn, sql == null || !sql.stripLeading().regionMatches(true, 0, "SELECT", 0, 6));
   }
 
   /** As {@link DeferredChecks#beforeCommit}. */
   void beforeCommit() {
     try {
+      // The DataSource would have taken its role back, which may lack the agent's tables' rights.
+      if (!isMysql && actual.containsKey("role") && actual.get("role").isHooked) {
+        branch.checkStatements();
+        before(new Seat(), List.of(), null);
+      }
       checks.beforeCommit(this::readActual);
     } catch (SQLException | RuntimeException e) {
       throw branch.explain(e);
@@ -194,10 +208,16 @@ final class Sharing {
 
   private void sit(Seat seat) throws SQLException {
     Map<String, String> wrong = new HashMap<>();
-    Map<String, Change> wanted = chosen.get(seat);
+    Map<String, Change> wanted = new HashMap<>(chosen.getOrDefault(seat, Map.of()));
+    beneathHooks.forEach(
+        (name, beneath) -> {
+          if (actual.containsKey(name) && actual.get(name).isHooked) {
+            wanted.putIfAbsent(name, beneath);
+          }
+        });
     for (Change change : wanted.values()) {
       if (actual.get(change.name) != change) {
-        beforeChange(seat);
+        beforeChange(seat, change.name);
         save(change.name, seat, !isMysql);
         wrong.put(change.name, valueOf(change));
       }
@@ -242,6 +262,7 @@ final class Sharing {
         }
         Change change = add(seat, name);
         change.time = ++time;
+        change.isHooked = seat.isBeingSetUp;
         change.isLocal = step.action() == Action.SET_LOCAL;
         actual.put(name, change);
         if (!change.isLocal) {
@@ -319,7 +340,8 @@ final class Sharing {
     // A failed transaction has refused the application's own reset.
     boolean hasFailed = hasRolledBack && branch.state.isDoomed();
     for (Change left : lasting.values()) {
-      if (left.seat != owner && (!left.seat.isClosed || left.isReplaced || hasFailed)) {
+      if (left.seat != owner
+          && (!left.seat.isClosed || left.isReplaced || left.isHooked || hasFailed)) {
         wrong.put(left.name, base.get(left.name));
       }
     }

@@ -21,6 +21,7 @@ import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.context.annotation.Bean;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
+import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -71,7 +72,17 @@ class PoolHooksTest {
         pool.close();
       }
     }
-    return kind.equals("wrapper") ? new Wrapper() : pool;
+    class Lazy extends LazyConnectionDataSourceProxy implements AutoCloseable {
+      Lazy() {
+        super(new Wrapper());
+      }
+
+      @Override
+      public void close() {
+        pool.close();
+      }
+    }
+    return kind.equals("wrapper") ? new Wrapper() : kind.equals("lazy") ? new Lazy() : pool;
   }
 
   private record Shop(TransactionTemplate outer, TransactionTemplate inner, JdbcTemplate[] jdbc) {
@@ -137,8 +148,14 @@ class PoolHooksTest {
   }
 
   @ParameterizedTest
-  @CsvSource({"wrapper, false", "wrapper, true", "subclass, false", "subclass, true"})
-  void eachMethodReachesItsTenant(String kind, boolean isMysql) {
+  @CsvSource({
+    "wrapper, false, 1",
+    "wrapper, true, 1",
+    "lazy, false, 1",
+    "subclass, false, 2",
+    "subclass, true, 2"
+  })
+  void eachMethodReachesItsTenant(String kind, boolean isMysql, int poolSize) {
     String look = isMysql ? "SELECT DATABASE()" : "SELECT current_schema";
     String red = isMysql ? "other" : "pg_catalog";
     String blue = "information_schema";
@@ -146,8 +163,8 @@ class PoolHooksTest {
     run(
         kind,
         isMysql,
-        2,
-        "separate",
+        poolSize,
+        "strict",
         shop -> {
           assertThat(shop.visit(look, red, blue, null, red)).containsExactly(red, blue, none, red);
           assertThat(shop.visit(look, null, blue, red)).containsExactly(none, blue, red);
@@ -156,18 +173,22 @@ class PoolHooksTest {
   }
 
   @Test
-  void aWrapperNeedsNoSecondConnection() {
-    run(
-        "wrapper",
-        false,
-        1,
-        "strict",
-        shop -> {
-          assertThat(shop.visit("SELECT current_schema", "pg_catalog", "information_schema"))
-              .containsExactly("pg_catalog", "information_schema");
-          assertThat(shop.visit("SELECT current_schema", null, null))
-              .containsExactly("public", "public");
-        });
+  void aTenantThatAFunctionHasSetIsNotTakenForTheDataSources() {
+    Servers.sql(
+        "orders",
+        "CREATE OR REPLACE FUNCTION hooks_become() RETURNS text LANGUAGE sql"
+            + " AS $$ SELECT concat(current_schema, set_config('search_path', 'pg_catalog', true)) $$");
+    for (String kind : List.of("wrapper", "subclass")) {
+      run(
+          kind,
+          false,
+          2,
+          "separate",
+          shop ->
+              assertThat(shop.visit("SELECT public.hooks_become()", null, null))
+                  .containsExactly("publicpg_catalog", "pg_catalogpg_catalog"));
+    }
+    Servers.sql("orders", "DROP FUNCTION hooks_become");
   }
 
   @Test
