@@ -20,6 +20,7 @@ async fn one_database_behaves_as_it_does_alone_and_tests_need_no_coordinator() -
     settles(&databases, (2, 1)).await?;
     a_caught_error_that_undid_everything_commits_nothing(&databases).await?;
     a_key_leaves_no_timeout_behind(&databases).await?;
+    a_key_is_stored_in_the_pools_database_and_not_in_the_tenants(&databases).await?;
     no_branch_keeps_another_from_announcing_itself(&databases, &covenant).await?;
     settles(&databases, (2, 1)).await?;
     a_branch_that_began_without_the_coordinator_runs_again(&databases).await?;
@@ -109,6 +110,22 @@ async fn a_key_leaves_no_timeout_behind(databases: &Databases) -> Result<()> {
         tx.rollback().await?;
     }
     Ok(())
+}
+
+async fn a_key_is_stored_in_the_pools_database_and_not_in_the_tenants(databases: &Databases) -> Result<()> {
+    databases.stock.another("tenant").await?;
+    let options = mysql_async::Opts::from_url(&databases.stock.url())?;
+    let options = mysql_async::OptsBuilder::from_opts(options).setup(vec!["USE tenant"]);
+    let builder = Covenant::builder(databases.client().clone()).mysql(STOCK, mysql_async::Pool::new(options));
+    let covenant = builder.keys_in(STOCK).build()?;
+    let tx = covenant.begin_with_key("of a tenant").await?;
+    let shown = "SELECT DATABASE(), @@innodb_lock_wait_timeout";
+    assert_eq!(
+        tx.mysql(STOCK).await?.query_first(shown).await?,
+        Some(("tenant".to_owned(), 50))
+    );
+    tx.commit().await?;
+    fails(covenant.begin_with_key("of a tenant").await, &["AlreadyDone"])
 }
 
 /// A gap lock in `covenant_session` would stop every global transaction.

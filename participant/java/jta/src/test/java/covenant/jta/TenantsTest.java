@@ -11,6 +11,7 @@ import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Random;
+import java.util.UUID;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
@@ -164,6 +165,24 @@ class TenantsTest extends WithItems {
       }
     } finally {
       Servers.sql("orders", "DROP SCHEMA late CASCADE");
+    }
+  }
+
+  @ParameterizedTest
+  @EnumSource(names = {"MARIADB", "CONNECTOR_J"})
+  void aTenantsOwnDatabaseCommitsUnderAKey(Driver driver) throws Exception {
+    try (Shop shop = driver.shop()) {
+      try (Connection first = shop.connection("stock")) {
+        sql(first, "USE other");
+      }
+      String key = UUID.randomUUID().toString();
+      Block<String, SQLException> work =
+          tx -> {
+            shop.sql("orders", "SELECT 1");
+            return sql(shop.connection("stock"), "SELECT DATABASE()");
+          };
+      assertEquals("other", shop.covenant.run(key, work).value());
+      assertTrue(shop.covenant.run(key, work).alreadyDone());
     }
   }
 
