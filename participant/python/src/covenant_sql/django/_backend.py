@@ -21,7 +21,7 @@ from covenant_client.waiting import block
 
 from .._core.branch import Branch
 from .._core.mysql import AGENT_TABLES
-from .._core.settings import Server
+from .._core.settings import Effect, Server
 from .._drivers import MysqlDriver
 from .._versions import check
 from ..errors import Aborted, marked
@@ -115,6 +115,11 @@ class CovenantMixin(_Base):
         self.covenant_attributes = (vars(self).keys() - before) | vars(CovenantMixin).keys()
         if self.slot.span and self.alias in connections.settings:
             self.slot.span.levels.add(self.alias)
+
+    @property
+    def effects(self) -> set[Effect]:
+        """What the application's own statements may have done to the settings of its connection."""
+        return self.tenant_notes.effects
 
     @property
     def covenant_name(self) -> str:
