@@ -102,7 +102,9 @@ class CovenantMixin(_Base):
         note_alias(self.alias, settings_dict)
         before = set(vars(self))
         self.covenant_server = _server_of(self.alias, self.vendor)
-        self.tenant_notes = Notes(self.covenant_server)
+        self.effects: set[Effect] = set()
+        """What the application's own statements may have done to the settings of its connection."""
+        self.tenant_notes = Notes(self.covenant_server, self.effects)
         self.slot, self.atomic_blocks, self._thread = slot_here(), _Blocks(self), threading.get_ident()
         self.may_have_table_locks = False
         """Its connection has run a statement such as MySQL's LOCK TABLES, whose locks outlast a commit."""
@@ -115,11 +117,6 @@ class CovenantMixin(_Base):
         self.covenant_attributes = (vars(self).keys() - before) | vars(CovenantMixin).keys()
         if self.slot.span and self.alias in connections.settings:
             self.slot.span.levels.add(self.alias)
-
-    @property
-    def effects(self) -> set[Effect]:
-        """What the application's own statements may have done to the settings of its connection."""
-        return self.tenant_notes.effects
 
     @property
     def covenant_name(self) -> str:
@@ -247,7 +244,8 @@ class CovenantMixin(_Base):
         try:
             with self.aside():
                 super().connect()
-            self.tenant_notes = Notes(self.covenant_server)
+            self.effects.clear()
+            self.tenant_notes = Notes(self.covenant_server, self.effects)
             self.watch_driver()
             if self.stand_in:
                 self.stand_in.connected()

@@ -25,9 +25,8 @@ def about_tenants(settings: Settings) -> Settings:
 class Notes:
     """What the application's own statements have done to the settings of one connection."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
-        self.effects: set[Effect] = set()
+    def __init__(self, server: Server, effects: set[Effect]) -> None:
+        self._server, self.effects = server, effects
         self.known: Settings = {}
         self.unread: set[Effect] = set()
         """The effects that `known` may lack."""
