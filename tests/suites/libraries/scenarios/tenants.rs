@@ -1,6 +1,7 @@
 //! The rules of docs/internals/tenants.md. Each library's own tests have its pools' hooks, which differ too much.
 
 use covenant_tests::databases::{Database, ORDERS, STOCK, USER};
+use covenant_tests::faults::proxy::Proxy;
 use covenant_tests::prelude::*;
 
 use super::Stage;
@@ -207,10 +208,19 @@ pub(super) async fn a_tenant_with_its_own_database_commits(stage: &mut Stage) ->
         "INSERT INTO covenant_identity SELECT * FROM {STOCK}.covenant_identity"
     ))
     .await?;
+    copy.run("CREATE TABLE effect (label varchar(64))").await?;
+    bare.run("CREATE TABLE effect (label varchar(64))").await?;
+    // A pool that leads to the copy has the agent's tables and its seed, so only the database's name tells them apart.
+    let line = Proxy::start(stage.shop.databases.coordinator.launch().address()).await?;
+    let urls = [stage.shop.databases.orders.url(), copy.url()];
+    let elsewhere = Service::start_with(stage.language, line, None, urls).await?;
+    elsewhere
+        .run(&write("elsewhere"))
+        .fails_with("WRONG_DATABASE")
+        .await?;
     // Its connections return to the pool with the tenant's database, so the later transactions begin there.
     let service = Service::start(stage.language, &stage.shop.databases, None).await?;
     for tenant in [&bare, &copy] {
-        tenant.run("CREATE TABLE effect (label varchar(64))").await?;
         let choose = format!("USE {}", tenant.name);
         let work = |start: Script| start.sql(STOCK, &choose).insert(STOCK, "tenant");
         let child = Script::default().nested("child", work(Script::default()));
