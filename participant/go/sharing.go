@@ -238,7 +238,7 @@ func (b *branch) sit(ctx context.Context, o origin, text string, kind settingKin
 			return err
 		}
 	}
-	if kind == setsNothing && len(s.local) > 0 && isQuery(text) {
+	if kind == setsNothing && len(s.local) > 0 && b.transaction.covenant.sharingRule == 0 && isQuery(text) {
 		b.warnOfLost(o.seat)
 	}
 	if s.pending == nil {
@@ -267,7 +267,7 @@ func (b *branch) warnOfLost(own *seat) {
 	s, c := &b.sharing, b.transaction.covenant
 	for name, local := range s.local {
 		isChosen := func(one *change) bool { _, isSet := one.values[name]; return isSet && one.seat == own }
-		if c.sharingRule != 0 || s.actual[name] != s.base[name] || s.actual[name] == local.values[name] || slices.ContainsFunc(s.changes, isChosen) {
+		if s.actual[name] != s.base[name] || s.actual[name] == local.values[name] || slices.ContainsFunc(s.changes, isChosen) {
 			continue
 		}
 		if _, hasWarned := c.warnings.LoadOrStore("lost setting", nil); !hasWarned {

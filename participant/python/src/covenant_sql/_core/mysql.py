@@ -192,9 +192,8 @@ class MysqlBranch(Branch):
         return [f"{str(self.xa_id)[:-1]}!", f"{self.xa_id}~"]
 
     def _deleting_session_rows(self) -> list[str]:
-        # MySQL checks the rights on an alias in the selected database.
-        table = self._table("session")
-        target = f"{table} FROM {table}" if self._home else f"s FROM {table} AS s"
+        # MySQL would check the rights on an alias in the selected database.
+        target = "{0} FROM {0}".format(self._table("session"))
         # For a list of ids, MySQL scans the connection's rows and locks the gaps between them.
         ids = self._fence_ids() * bool(self._has_fences) + [str(self.xa_id)] * self._has_session_row
         return [f"DELETE {target} FORCE INDEX (PRIMARY) WHERE connection_id = {_OWN_ID} AND xa_id = '{id}'" for id in ids]

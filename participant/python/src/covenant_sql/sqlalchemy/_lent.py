@@ -15,7 +15,7 @@ from .._core.settings import Settings
 from .._core.sharing import Sharing
 from .._core.sources import Lease
 from ._engines import wait
-from ._pool_hooks import Rehearsal
+from ._pool_hooks import DryRun
 
 
 class Lender(Protocol):
@@ -38,7 +38,7 @@ class Lent(Lease):
     seats: Sharing | None = None
     is_hooked = False
     """The application's code runs at each checkout of its pool."""
-    rehearsal: Rehearsal | None = None
+    dry_run: DryRun | None = None
     spare: Any = None
     """A copy of the pool, for its listeners to run in while the pool itself is full."""
     usual: Settings | None = None

@@ -85,7 +85,7 @@ class _Recorder:
         pass
 
 
-class Rehearsal:
+class DryRun:
     """Runs the listeners of a pool without a connection."""
 
     def __init__(self, engine: Engine, pooled: Any) -> None:

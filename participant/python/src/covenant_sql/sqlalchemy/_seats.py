@@ -17,7 +17,7 @@ from .._core.state import COMMITTED
 from .._drivers import PostgresDriver, Status
 from ._engines import GIVEN, scope_in, wait
 from ._lent import Lent
-from ._pool_hooks import Rehearsal, has_connect_hooks, has_hooks, has_room
+from ._pool_hooks import DryRun, has_connect_hooks, has_hooks, has_room
 
 BEGINNING: ContextVar[bool] = ContextVar("covenant_beginning", default=False)
 """SQLAlchemy is running the listeners for the begin of a session's transaction."""
@@ -80,20 +80,20 @@ class Seating:
         if not (isinstance(lease, Lent) and (sharing := lease.seats) and self._server):
             return None
 
-        def rehearsed() -> Settings | None:
+        def after_dry_run() -> Settings | None:
             if sharing.base is None and branch.can_ask() and not branch.driver.is_busy():
                 with lease.in_turn(), branch.used(scope_in(branch.state)):
                     wait(branch.is_async, lambda _: sharing.read())
-            lease.rehearsal = lease.rehearsal or Rehearsal(self._engine, lease.pooled)
+            lease.dry_run = lease.dry_run or DryRun(self._engine, lease.pooled)
             base = sharing.base
-            return dict(base) if base and not self._changed_in(base) and lease.rehearsal.sets_nothing() else None
+            return dict(base) if base and not self._changed_in(base) and lease.dry_run.sets_nothing() else None
 
         if not has_room(self._engine):
-            return rehearsed() or self._ask_pool(branch)
+            return after_dry_run() or self._ask_pool(branch)
         try:
             return self._ask_pool(branch)
         except Exception:
-            if found := rehearsed():
+            if found := after_dry_run():
                 return found
             raise
 

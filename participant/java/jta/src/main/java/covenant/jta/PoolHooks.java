@@ -63,11 +63,11 @@ final class PoolHooks {
     }
   }
 
-  private record Rehearsal(Recorder recorder, Connection session) {}
+  private record DryRun(Recorder recorder, Connection session) {}
 
   private final CovenantDataSource source;
   private final AllSettings all = new AllSettings();
-  private final ThreadLocal<Rehearsal> rehearsal = new ThreadLocal<>();
+  private final ThreadLocal<DryRun> dryRun = new ThreadLocal<>();
   private final ThreadLocal<Recorder> recording = new ThreadLocal<>();
 
   /** What the pool's connections have before the application's code changes it. */
@@ -78,7 +78,7 @@ final class PoolHooks {
   /** Null if none of the application's code runs for a connection. */
   private volatile SetUp hook;
 
-  /** It has waited in vain, and is not known to set anything, so it is not run again. */
+  /** It has once outlasted its wait, so it is run again only where it is known to set something. */
   private volatile boolean isGivenUp;
 
   PoolHooks(CovenantDataSource source) {
@@ -128,8 +128,8 @@ final class PoolHooks {
   }
 
   private Connection beneath(Checkout pool) throws SQLException {
-    if (rehearsal.get() != null) {
-      return rehearsal.get().recorder.around(null, rehearsal.get().session);
+    if (dryRun.get() != null) {
+      return dryRun.get().recorder.around(null, dryRun.get().session);
     }
     Connection real = pool.connect();
     return recording.get() == null ? real : recording.get().around(real, real);
@@ -144,7 +144,7 @@ final class PoolHooks {
     boolean isMysql = handle.settings().isMysql();
     List<Sent> first = sentOn(branch.connection());
     List<Sent> own =
-        first == null || (isGivenUp && first.isEmpty()) ? null : rehearse(branch.connection());
+        first == null || (isGivenUp && first.isEmpty()) ? null : runDry(branch.connection());
     if (own == null) {
       askPool(handle, Set.of(), false);
       return;
@@ -196,9 +196,9 @@ final class PoolHooks {
   }
 
   /** What the application's code would send now, or null if it does not run without a server. */
-  private List<Sent> rehearse(Connection session) {
+  private List<Sent> runDry(Connection session) {
     Recorder recorder = new Recorder(this::noteUsual);
-    rehearsal.set(new Rehearsal(recorder, session));
+    dryRun.set(new DryRun(recorder, session));
     // A wrapper may count its open connections.
     try (Connection made = briefly(() -> source.pool().getConnection())) {
       // A lazy proxy runs that code only now.
@@ -206,7 +206,7 @@ final class PoolHooks {
     } catch (SQLException | RuntimeException e) {
       Background.LOG.log(DEBUG, "a DataSource does not work without a server", e);
     } finally {
-      rehearsal.remove();
+      dryRun.remove();
     }
     return recorder.isOver ? recorder.sent : null;
   }
