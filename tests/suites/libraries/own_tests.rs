@@ -20,11 +20,13 @@ async fn go_frameworks() -> Result<()> {
 /// Leaves out the benchmark, and the repeats on Narayana and on Spring Boot 3. The long tier tests all modules.
 const JAVA_GATE: &str = "--projects !bench,!acceptance/on-narayana,!acceptance/existing/boot-3";
 
+/// Maven prints only the failures, which megabytes of logs would hide. The logs are in each module's `target/surefire-reports`.
 #[tokio::test]
 async fn java() -> Result<()> {
     let options = format!("{BRIEF_JVM} {}", std::env::var("MAVEN_OPTS").unwrap_or_default());
-    let tests = program("mvn --batch-mode --no-transfer-progress package").words(JAVA_GATE);
-    passes(tests.env("MAVEN_OPTS", options), "participant/java").await
+    let maven = program("mvn --batch-mode --quiet -Dmaven.test.redirectTestOutputToFile package");
+    let tests = maven.words(JAVA_GATE).env("MAVEN_OPTS", options);
+    passes(tests, "participant/java").await
 }
 
 #[tokio::test]
