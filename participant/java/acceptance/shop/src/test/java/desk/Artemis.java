@@ -1,5 +1,6 @@
 package desk;
 
+import static org.apache.activemq.artemis.api.core.RoutingType.ANYCAST;
 import static org.junit.jupiter.api.Assertions.assertNotNull;
 
 import covenant.testing.Servers;
@@ -18,6 +19,7 @@ import java.util.List;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
 import javax.transaction.xa.Xid;
+import org.apache.activemq.artemis.api.core.QueueConfiguration;
 import org.apache.activemq.artemis.core.config.impl.ConfigurationImpl;
 import org.apache.activemq.artemis.core.server.JournalType;
 import org.apache.activemq.artemis.core.server.embedded.EmbeddedActiveMQ;
@@ -45,6 +47,10 @@ final class Artemis implements AutoCloseable {
     settings.addAcceptorConfiguration("tcp", "tcp://127.0.0.1:" + arguments[0]);
     // An outage rolls a message back many times, and by default the broker gives up after ten.
     settings.addAddressSetting("#", new AddressSettings().setMaxDeliveryAttempts(-1));
+    // Otherwise the first client creates a queue, and a browser fails if a listener is faster.
+    for (String queue : List.of("questions", "answers")) {
+      settings.addQueueConfiguration(QueueConfiguration.of(queue).setRoutingType(ANYCAST));
+    }
     new EmbeddedActiveMQ().setConfiguration(settings).start();
     System.out.println(READY);
     System.in.readAllBytes();
