@@ -173,7 +173,7 @@ pub(super) async fn connect(shop: &mut Shop, service: &Service, timeout: Duratio
 }
 
 /// Sends SIGKILL to the coordinator, and starts one that will die at this crash point.
-async fn kill_and_arm(databases: &mut Databases, point: &str) -> Result<()> {
+pub(super) async fn kill_and_arm(databases: &mut Databases, point: &str) -> Result<()> {
     let armed = databases.coordinator.launch().plain().crash_at(point);
     databases.coordinator.kill()?;
     databases.coordinator.respawn_as(&armed)?;

@@ -5,6 +5,7 @@ use covenant_tests::faults::proxy::Proxy;
 use covenant_tests::prelude::*;
 
 use super::Stage;
+use super::faults::kill_and_arm;
 use crate::script::{Script, only, write};
 use crate::service::Service;
 use crate::wire::Wire;
@@ -236,6 +237,22 @@ pub(super) async fn a_tenant_with_its_own_database_commits(stage: &mut Stage) ->
         stage.shop.settles().await?;
         ensure!(tenant.number("SELECT count(*) FROM effect").await? == 3);
     }
+
+    // Recovery finishes such a branch like any other.
+    let (databases, point) = (&mut stage.shop.databases, "c.commit.forced");
+    kill_and_arm(databases, point).await?;
+    let script = only(ORDERS, "recovered").sql(STOCK, "USE tenant_bare");
+    let mut running = service.run(&script.insert(STOCK, "recovered"));
+    running.reaches(databases.coordinator.died_at(point)).await?;
+    ensure!(stock.prepared().await?.len() == 1);
+    databases.coordinator.restart().await?;
+    running.is("committed|unknown").await?;
+    databases.wait_joined().await?;
+    stage.shop.expect_in(ORDERS, "recovered");
+    stage.shop.settles().await?;
+    ensure!(bare.number("SELECT count(*) FROM effect").await? == 4);
+    stage.shop.databases.shows(0, "status", "needs=[]").await?;
+
     let left =
         "SELECT (SELECT count(*) FROM tenant_copy.covenant_proof) + (SELECT count(*) FROM covenant_session)";
     ensure!(
