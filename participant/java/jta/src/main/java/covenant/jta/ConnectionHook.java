@@ -57,6 +57,16 @@ public interface ConnectionHook {
   /** Whether the framework has bound a connection to this thread for any code to use. */
   boolean isBound(Predicate<Connection> isIt);
 
+  /** Whether a manager that knows nothing of Covenant has suspended the work on a data source. */
+  default boolean isSuspended(DataSource source) {
+    return false;
+  }
+
+  /** Whether such a manager runs its transaction on a connection of another manager. */
+  default boolean isTaken(Predicate<Connection> isIt) {
+    return false;
+  }
+
   /** The owner of a connection. To find that out, the framework may have to connect. */
   Owner ownerOf(Predicate<Connection> isIt);
 

@@ -53,6 +53,11 @@ final class LocalConnection implements InvocationHandler {
   /** The last transaction whose managers were found not to own it. */
   private CovenantTransaction apartFrom;
 
+  /** What stands in for this one while another manager has taken it. */
+  private LocalConnection lent;
+
+  private boolean hasLeft;
+
   private LocalConnection(CovenantDataSource source, ConnectionHook hook) {
     this.source = source;
     this.hook = hook;
@@ -60,8 +65,11 @@ final class LocalConnection implements InvocationHandler {
 
   static Connection open(CovenantDataSource source, ConnectionHook hook) throws SQLException {
     LocalConnection connection = new LocalConnection(source, hook);
-    if (source.transactions.getTransaction() == null || hook.beginning() == Owner.ROOT) {
+    CovenantTransaction current = source.transactions.getTransaction();
+    if (current == null || hook.beginning() == Owner.ROOT) {
       connection.take(source.own(connection.seat));
+    } else if (hook.isSuspended(source)) {
+      connection.leave(current);
     }
     return connection.proxy;
   }
@@ -115,6 +123,12 @@ final class LocalConnection implements InvocationHandler {
         return Boolean.FALSE;
       }
     }
+    // Before its first statement, a lazy proxy may be setting it up, and could not be asked.
+    boolean isInUse = owner != Owner.APPLICATION || lent != null || WORK.contains(name);
+    if (current != null && isInUse && hook.isTaken(this::isBehind)) {
+      return lent(current).invoke(null, method, arguments);
+    }
+    closeLent();
     if (name.equals("commit") || (name.equals("rollback") && arguments == null)) {
       // A listener of the mapper may run a transaction of its own after the commit.
       boolean mayHaveJoined =
@@ -140,6 +154,35 @@ final class LocalConnection implements InvocationHandler {
       return set(current, method, arguments);
     }
     return use(current, method, arguments);
+  }
+
+  /**
+   * The other manager's commit would end a part of this transaction, so it gets a session of its
+   * own.
+   */
+  private LocalConnection lent(CovenantTransaction current) throws SQLException {
+    if (lent == null) {
+      LocalConnection other = new LocalConnection(source, hook);
+      other.leave(current);
+      lent = other;
+      other.proxy.setAutoCommit(false);
+    }
+    return lent;
+  }
+
+  /** Works as if the thread had no transaction. */
+  private void leave(CovenantTransaction current) throws SQLException {
+    apartFrom = current;
+    hasLeft = true;
+    takeApart();
+  }
+
+  private void closeLent() throws SQLException {
+    LocalConnection other = lent;
+    lent = null;
+    if (other != null) {
+      other.close();
+    }
   }
 
   /** The root's session is set up as without a transaction, and joins once auto-commit is off. */
@@ -333,7 +376,9 @@ final class LocalConnection implements InvocationHandler {
 
   private Object close() throws SQLException {
     CovenantTransaction current = source.transactions.getTransaction();
-    boolean losesWork = !isClosed && current != null && isApart() && handle.hasUncommittedWrites();
+    boolean losesWork =
+        !isClosed && !hasLeft && current != null && isApart() && handle.hasUncommittedWrites();
+    closeLent();
     isClosed = true;
     seat.isClosed = true;
     if (handle != null) {

@@ -71,6 +71,7 @@ class SameResultsTest {
         .containsOnly(expectedOfJobs(without.get("jobs")));
     assertThat(without.get("propagations"))
         .contains("REQUIRES_NEW in a method that fails left [0old, 2]");
+    assertThat(without.get("other managers")).contains("a lock left [0old, 1, 2, 3]");
     assertThat(without.get("implicit commits"))
         .contains(
             "TRUNCATE that fails left " + (database.equals("stock") ? "[0old, 1]" : "[0old]"));
@@ -98,6 +99,10 @@ class SameResultsTest {
           scene.accept(scenes);
           seen.put(name, scenes.seen);
         });
+    OtherManagers others = new OtherManagers(context, database);
+    others.propagations();
+    others.locks();
+    seen.put("other managers", others.seen);
     Readers readers = new Readers(context, database);
     // The tables differ between the drivers, and between the versions of Spring Batch.
     runBatchScript(context, "schema-" + driver);

@@ -70,6 +70,22 @@ public final class Routes {
     return poolsOf(source).stream().anyMatch(Routes::isOurs);
   }
 
+  /** Whether some come from this one of Covenant's data sources. */
+  public static boolean leadsTo(DataSource source, DataSource ours) {
+    for (DataSource pool : poolsOf(source)) {
+      try {
+        if (pool.isWrapperFor(CovenantDataSource.class)
+            && pool.unwrap(CovenantDataSource.class) == ours) {
+          return true;
+        }
+      } catch (SQLException | RuntimeException e) {
+        // A router of the application's may have no target now.
+        continue;
+      }
+    }
+    return false;
+  }
+
   public static boolean isRouter(DataSource source) {
     return routerIn(source) != null
         || poolsOf(source).stream().anyMatch(one -> Proxies.has(one, Proxies.OfRouter.class));

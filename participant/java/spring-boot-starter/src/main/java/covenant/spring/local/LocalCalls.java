@@ -4,9 +4,10 @@ import covenant.jta.ConnectionHook;
 import covenant.jta.ConnectionHook.Owner;
 import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
+import covenant.spring.core.Routes;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.util.List;
+import java.util.Map;
 import java.util.function.Predicate;
 import javax.sql.DataSource;
 import org.springframework.jdbc.datasource.ConnectionHolder;
@@ -84,9 +85,20 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
 
   @Override
   public boolean isBound(Predicate<Connection> isIt) {
-    return List.copyOf(TransactionSynchronizationManager.getResourceMap().values()).stream()
-        .filter(held -> Part.all().noneMatch(part -> part.holder == held))
-        .anyMatch(held -> holds(held, isIt));
+    return Map.copyOf(TransactionSynchronizationManager.getResourceMap()).entrySet().stream()
+        .filter(bound -> Part.all().noneMatch(part -> part.holder == bound.getValue()))
+        .anyMatch(
+            bound -> holds(bound.getValue(), isIt) && !OtherManagers.hasBegun(bound.getKey()));
+  }
+
+  @Override
+  public boolean isSuspended(DataSource source) {
+    return OtherManagers.haveSuspended(part -> Routes.leadsTo(part.manager.source(), source));
+  }
+
+  @Override
+  public boolean isTaken(Predicate<Connection> isIt) {
+    return OtherManagers.haveTaken(isIt);
   }
 
   @Override

@@ -5,6 +5,7 @@ import covenant.spring.core.OwnManager;
 import jakarta.transaction.UserTransaction;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.transaction.SavepointManager;
+import org.springframework.transaction.support.SmartTransactionObject;
 
 /** A method of a local manager. As without Covenant, its savepoints are those of one database. */
 final class LocalMethod extends Method implements SavepointManager {
@@ -13,6 +14,15 @@ final class LocalMethod extends Method implements SavepointManager {
   /** The part in which it works. It is null until the method has begun. */
   Part part;
 
+  /** The transaction of a manager that is no bean, if the method joins that instead. */
+  Object other;
+
+  /** Such a manager keeps the method from the thread's transaction, if there is one. */
+  boolean isAside;
+
+  /** Gives the thread that transaction back, after the method has had one of its own. */
+  Runnable resumeAside = () -> {};
+
   LocalMethod(UserTransaction transaction, OwnManager manager) {
     super(transaction);
     this.manager = manager;
@@ -20,12 +30,17 @@ final class LocalMethod extends Method implements SavepointManager {
 
   @Override
   public boolean isRollbackOnly() {
+    if (other instanceof SmartTransactionObject joined) {
+      return joined.isRollbackOnly();
+    }
     return super.isRollbackOnly() || (part != null && part.isRollbackOnly());
   }
 
   @Override
   public void flush() {
-    if (part != null) {
+    if (other instanceof SmartTransactionObject joined) {
+      joined.flush();
+    } else if (part != null) {
       part.flush();
     }
     super.flush();

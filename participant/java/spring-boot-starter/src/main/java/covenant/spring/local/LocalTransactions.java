@@ -33,12 +33,35 @@ final class LocalTransactions extends SpringTransactions {
 
   @Override
   protected JtaTransactionObject doGetJtaTransaction(UserTransaction transaction) {
-    return new LocalMethod(transaction, manager);
+    LocalMethod method = new LocalMethod(transaction, manager);
+    method.other = OtherManagers.transactionFor(manager);
+    method.isAside =
+        method.other != null
+            || OtherManagers.haveSuspended(part -> part.manager.source() == manager.source());
+    return method;
   }
 
   @Override
-  protected boolean isExistingTransaction(Object method) {
-    return super.isExistingTransaction(method) || Part.of(manager) != null;
+  protected boolean isExistingTransaction(Object any) {
+    LocalMethod method = (LocalMethod) any;
+    return method.isAside
+        ? method.other != null
+        : super.isExistingTransaction(method) || Part.of(manager) != null;
+  }
+
+  @Override
+  protected boolean useSavepointForNestedTransaction() {
+    return OtherManagers.transactionFor(manager) != null;
+  }
+
+  @Override
+  protected void doBegin(Object any, TransactionDefinition definition) {
+    LocalMethod method = (LocalMethod) any;
+    if (method.isAside) {
+      Object outer = doSuspend(method);
+      method.resumeAside = () -> doResume(method, outer);
+    }
+    super.doBegin(method, definition);
   }
 
   /** The manager enforces the timeout in its own way. */
@@ -79,8 +102,8 @@ final class LocalTransactions extends SpringTransactions {
   @Override
   protected Guest guestFor(Method any, TransactionDefinition definition) {
     LocalMethod method = (LocalMethod) any;
-    method.part = Part.of(manager);
-    if (method.part != null) {
+    method.part = method.isAside ? null : Part.of(manager);
+    if (method.isAside || method.part != null) {
       return null;
     }
     method.part = new Part(manager, definition, transactions.getTransaction(), false);
@@ -94,7 +117,14 @@ final class LocalTransactions extends SpringTransactions {
    * begins.
    */
   @Override
-  protected Object doSuspend(Object method) {
+  protected Object doSuspend(Object any) {
+    LocalMethod method = (LocalMethod) any;
+    Object other = method.other;
+    if (other != null) {
+      method.other = null;
+      Object sessions = Step.SUSPEND.run(manager, other);
+      return (Runnable) () -> Step.RESUME.run(manager, other, sessions);
+    }
     Runnable resumeParts =
         Part.suspend(
             part ->
@@ -110,6 +140,10 @@ final class LocalTransactions extends SpringTransactions {
 
   @Override
   protected void doResume(Object method, Object suspended) {
+    if (suspended instanceof Runnable resumeOther) {
+      resumeOther.run();
+      return;
+    }
     try {
       super.doResume(method, ((Suspended) suspended).transaction);
     } finally {
@@ -122,7 +156,10 @@ final class LocalTransactions extends SpringTransactions {
   protected void markForRollback(DefaultTransactionStatus status) {
     Part part = methodOf(status).part;
     CovenantTransaction current = transactions.getTransaction();
-    if (part.isBound() && (current == null || current == part.transaction)) {
+    if (methodOf(status).other != null) {
+      Step.SET_ROLLBACK_ONLY.run(
+          manager, Step.status(methodOf(status).other, TransactionDefinition.withDefaults()));
+    } else if (part.isBound() && (current == null || current == part.transaction)) {
       part.run(Step.SET_ROLLBACK_ONLY);
     } else if (part.readsForCaller && current == part.transaction) {
       part.isMarked = true;
@@ -174,6 +211,7 @@ final class LocalTransactions extends SpringTransactions {
       }
     } finally {
       super.doCleanupAfterCompletion(method);
+      method.resumeAside.run();
     }
   }
 }

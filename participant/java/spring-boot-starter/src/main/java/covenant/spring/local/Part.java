@@ -105,6 +105,13 @@ final class Part {
     return local != null && !isDetached;
   }
 
+  /** Whether a manager that is no bean has suspended its sessions. */
+  boolean isOffThread() {
+    return isBound()
+        && holder != null
+        && TransactionSynchronizationManager.getResource(manager.source()) != holder;
+  }
+
   /** Lets the manager open its sessions. */
   void begin() {
     hasOlderEntities = TransactionSynchronizationManager.hasResource(manager.resource());
@@ -212,6 +219,9 @@ final class Part {
   private Runnable suspend() {
     if (isDetached) {
       return setAside(manager.source());
+    }
+    if (isOffThread()) {
+      return () -> {};
     }
     Object bound = Step.GET_TRANSACTION.run(manager);
     Object sessions = Step.SUSPEND.run(manager, bound);

@@ -11,6 +11,7 @@ import org.springframework.util.ReflectionUtils;
 /** The template methods of a manager that the starter calls. Spring defines them for subclasses. */
 enum Step {
   GET_TRANSACTION("doGetTransaction"),
+  IS_EXISTING("isExistingTransaction", Object.class),
   BEGIN("doBegin", Object.class, TransactionDefinition.class),
   PREPARE_SYNCHRONIZATION(
       "prepareSynchronization", DefaultTransactionStatus.class, TransactionDefinition.class),

@@ -1,0 +1,77 @@
+package covenant.spring.local;
+
+import covenant.spring.core.OwnManager;
+import java.sql.Connection;
+import java.util.function.Predicate;
+import javax.sql.DataSource;
+import org.springframework.jdbc.datasource.ConnectionHolder;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+
+/**
+ * Recognises the transactions of a manager that is no bean, such as ShedLock's. The starter has no
+ * stand-in for it, so they are its own, as in plain Spring. They show in what it binds to the
+ * thread.
+ */
+final class OtherManagers {
+  private OtherManagers() {}
+
+  /** Only a manager can read whether a connection is bound for a transaction. */
+  private static final class Probe extends DataSourceTransactionManager {
+    private static final long serialVersionUID = 1;
+
+    Probe(DataSource source) {
+      super(source);
+    }
+
+    boolean hasTransaction() {
+      return isExistingTransaction(doGetTransaction());
+    }
+  }
+
+  /** Whether a manager has begun a transaction on the connection that is bound under this key. */
+  static boolean hasBegun(Object key) {
+    return key instanceof DataSource source && new Probe(source).hasTransaction();
+  }
+
+  /** The manager's own object for such a transaction, which its method would join, or null. */
+  static Object transactionFor(OwnManager manager) {
+    Object held = TransactionSynchronizationManager.getResource(manager.source());
+    if (held == null) {
+      return null;
+    }
+    for (Part part : Part.list()) {
+      if (part.holder == held) {
+        return null;
+      }
+    }
+    Object transaction = Step.GET_TRANSACTION.run(manager);
+    return (Boolean) Step.IS_EXISTING.run(manager, transaction) ? transaction : null;
+  }
+
+  /** Whether such a manager has suspended one of the chosen parts. */
+  static boolean haveSuspended(Predicate<Part> isChosen) {
+    for (Part part : Part.list()) {
+      if (part.isOffThread() && isChosen.test(part)) {
+        return true;
+      }
+    }
+    return false;
+  }
+
+  /**
+   * A JDBC manager does not see a JPA transaction, and begins its own on the connection that it
+   * finds. It marks that connection first.
+   */
+  static boolean haveTaken(Predicate<Connection> isIt) {
+    for (Part part : Part.list()) {
+      if (part.holder instanceof ConnectionHolder holder
+          && holder.isSynchronizedWithTransaction()
+          && part.manager.hasEntities()
+          && LocalCalls.holds(holder, isIt)) {
+        return true;
+      }
+    }
+    return false;
+  }
+}
