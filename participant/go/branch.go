@@ -50,8 +50,10 @@ type branch struct {
 	// These belong to the holder of turn, and to the commit once the transaction is sealed.
 	number   string
 	identity string
-	lease    lease
-	session  session
+	// ticket lets another connection ask about the commit of the only writer.
+	ticket  string
+	lease   lease
+	session session
 	// level is the isolation level that the application asked for at the first use, if it did.
 	level                   string
 	hasWritten, isReader    bool

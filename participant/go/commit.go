@@ -89,7 +89,7 @@ func (t *transaction) commit(ctx context.Context) *Error {
 		if b, err := t.onlyWriter(graced); err != nil {
 			return err
 		} else if b != nil {
-			if err := b.session.commitAlone(graced); err != nil {
+			if err := b.inquire(ctx, b.session.commitAlone(graced)); err != nil {
 				return b.stepFailed(err)
 			}
 			return nil
@@ -222,6 +222,8 @@ func unlessHalfDone(aborted *Error) *Error {
 	switch aborted.Code {
 	case "BRANCH_NOT_PREPARED":
 		return newError(ErrHeuristic, aborted.Code, "a branch was finished manually before the vote, and may have committed; %s", aborted.Message)
+	case "KEY_UNCONFIRMED":
+		return newError(ErrUnknown, "KEY_IN_USE", "%s: %s", aborted.Code, aborted.Message)
 	case keyLost:
 		return newError(ErrHeuristic, keyLost, "an earlier run with this key may be half done, so do not repeat it yet; %s", aborted.Message)
 	}
@@ -263,7 +265,7 @@ func (t *transaction) judge(view *covenantv1.Transaction) *Error {
 }
 
 func (t *transaction) unknown(why error) *Error {
-	return newError(ErrUnknown, "UNKNOWN", "the transaction may have committed, or may still commit (%v); `covenant tx show %s` shows it", why, t.id)
+	return newError(ErrUnknown, "UNKNOWN", "the transaction may have committed, or may still commit (%v); `covenant tx get %s` tells the outcome, once it is decided", why, t.id)
 }
 
 // confirm ends a run whose outcome was unknown, after a later run found the key used by it. The coordinator may know more.

@@ -128,7 +128,7 @@ func unreachable(name string, cause error) *Error {
 }
 
 func commitUnconfirmed(name string, cause error) *Error {
-	return newError(ErrUnknown, "CONNECTION_LOST", "%s did not confirm the commit (%v)", name, cause).from(cause)
+	return newError(ErrUnknown, "CONNECTION_LOST", "%s did not confirm the commit (%v). The coordinator cannot tell. Repeat the work only under the same key; without one, look for its changes in %[1]s once that session has ended there", name, cause).from(cause)
 }
 
 func swallowed(name string, cause error) *Error {

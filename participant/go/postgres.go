@@ -21,10 +21,10 @@ WHEN bool_or(l.locktype = 'advisory' OR (l.locktype = 'relation' AND l.mode <> '
 WHEN pg_is_in_recovery() THEN 'is a standby' ELSE 'nothing' END
 FROM pg_locks l LEFT JOIN pg_foreign_table f ON f.ftrelid = l.relation
 WHERE l.pid = pg_backend_pid() AND pg_current_xact_id_if_assigned() IS NULL`
-	// pgHasWritten makes the checks of the proof, and makes a commit as durable as that of a prepared branch.
-	pgHasWritten = `SELECT (covenant_agent.prove('open', $1, 'never') OR pg_current_xact_id_if_assigned() IS NOT NULL
+	// pgHasWritten gives a ticket if so. It makes the checks of the proof, and makes a commit as durable as that of a prepared branch.
+	pgHasWritten = `SELECT CASE WHEN covenant_agent.prove('open', $1, 'never') OR pg_current_xact_id_if_assigned() IS NOT NULL
 OR EXISTS (SELECT FROM pg_locks l JOIN pg_foreign_table f ON f.ftrelid = l.relation
-WHERE l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock'))::text`
+WHERE l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock') THEN ` + pgTicket + " END"
 	// pgInsertProof makes the checks of the function itself. One that fails gives NULL, which its column refuses.
 	pgInsertProof = `INSERT INTO covenant_agent.proof (deadline, xa_id)
 SELECT CASE WHEN current_setting('covenant.branch', true) IN ('open', $1) THEN $3::int8 END,
@@ -178,7 +178,7 @@ func (p *postgresSession) lackingMark() []pgStatement {
 // checkAsUnprepared learns whether the branch has written. It may then commit without a proof.
 func (p *postgresSession) checkAsUnprepared(ctx context.Context) *Error {
 	answer, err := p.ask(ctx, append(p.lackingMark(), pgSQL(pgHasWritten, p.identity))...)
-	p.hasWritten = answer == "true"
+	p.ticket, p.hasWritten = answer, answer != ""
 	return p.explainOwn(err)
 }
 

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use covenant_agent::xa;
 use covenant_codec::{
     MAX_EXECUTE_BYTES, MAX_OPERATION_BYTES, MAX_REASON_DETAIL_BYTES, fingerprint, ids, trace, words,
 };
@@ -198,6 +199,18 @@ pub(super) fn transaction(Reported { view, unconfirmed }: &Reported) -> v1::Tran
         }
         .into(),
     }
+}
+
+/// The answer to a caller or an operator who asks about one id. NOT_FOUND would deny a commit in a single database.
+pub(super) fn looked_up(reported: &Reported, created: Option<UnixMillis>) -> v1::Transaction {
+    let mut shown = transaction(reported);
+    if shown.outcome() == v1::Outcome::NotFound
+        && xa::may_be_of_library(&shown.transaction_id, created, unix_millis())
+    {
+        shown.set_outcome(v1::Outcome::Unknown);
+        shown.detail = xa::MAY_HAVE_COMMITTED_ALONE.to_owned();
+    }
+    shown
 }
 
 /// Explains an UNKNOWN outcome, or that new ids are not run because the log is ahead of the clock.

@@ -297,7 +297,7 @@ impl Error {
         Self::Unknown {
             transaction_id: Some(transaction_id.to_owned()),
             message: format!(
-                "{database} did not confirm the commit ({why}). The transaction had no other part, so only the data there can tell"
+                "{database} did not confirm the commit ({why}). The coordinator cannot tell. Repeat the work only under the same key; without one, look for its changes in {database} once that session has ended there"
             ),
             reason: "CONNECTION_LOST",
         }

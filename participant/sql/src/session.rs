@@ -52,6 +52,11 @@ pub(crate) trait Pool: Any + Send + Sync {
 
     fn open(&self, plan: Plan) -> BoxFuture<'_, Result<Box<dyn Session>, Error>>;
 
+    /// What became of the commit of the session with this [ticket](Session::ticket), if the database can tell.
+    fn has_committed<'a>(&'a self, _ticket: &'a str) -> BoxFuture<'a, Option<bool>> {
+        Box::pin(async { None })
+    }
+
     /// Rolls a prepared branch back on any connection, and returns whether it is gone.
     fn roll_back_prepared<'a>(&'a self, id: &'a XaId) -> BoxFuture<'a, bool>;
 }
@@ -77,6 +82,11 @@ pub(crate) trait Session: Any + Send {
 
     /// Makes `will_prepare` exact, and lets the branch commit without a proof. Not every kind of database can.
     fn check_as_unprepared(&mut self) -> Option<BoxFuture<'_, Result<(), Error>>> {
+        None
+    }
+
+    /// How another connection can ask about this branch's commit. Only `check_as_unprepared` learns that.
+    fn ticket(&self) -> Option<String> {
         None
     }
 

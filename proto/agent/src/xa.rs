@@ -282,6 +282,22 @@ pub fn first_run(id: &str) -> Option<u64> {
     hex(id, 32).map(|id| id as u64 & MAX_NUMBER)
 }
 
+/// Why an id without a record has an unknown outcome, if it [may be a library's](may_be_of_library).
+pub const MAY_HAVE_COMMITTED_ALONE: &str = "there is no record of this id, but a transaction that writes to only one database commits without the coordinator";
+
+/// Whether a library may have made this id, so that its transaction may have committed without the coordinator.
+///
+/// The end of such an id is a time, which is near `created` if the caller knows that. A random id ends in such a time
+/// about once in a million with `created`, and otherwise once in 9,000 for each year since the first library.
+#[must_use]
+pub fn may_be_of_library(id: &str, created: Option<u64>, now: u64) -> bool {
+    /// 2026-12-01, before the first release with these libraries.
+    const FIRST_LIBRARY: u64 = 1_796_083_200_000;
+    const CLOCK_SKEW: u64 = 24 * 3_600_000;
+    let (from, until) = created.map_or((FIRST_LIBRARY.min(now), now), |created| (created, created));
+    first_run(id).is_some_and(|at| at + CLOCK_SKEW >= from && at.saturating_sub(CLOCK_SKEW) <= until)
+}
+
 /// Reads a label: the transaction's id, and the high half of its log.
 #[must_use]
 pub fn read_label(label: &str) -> Option<(TransactionId, u64)> {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use covenant_agent::{BranchId, LostTail};
+use covenant_agent::{BranchId, LostTail, xa};
 use covenant_proto::log::v1::LossRecord;
 use covenant_proto::v1::Loss;
 use covenant_rules::coordinator::{Coordinator, DurableState, Execute};
@@ -115,7 +115,7 @@ pub enum KeyRefusal {
     Doubted,
     /// It has voted for that transaction, and has not acknowledged it. Even a hazard may only come from a retirement.
     Unacknowledged,
-    /// Its agent is about to say which of the two it is (A24).
+    /// The application may have deleted the key, and the agent has yet to say whether it was lost (A24).
     Unconfirmed,
 }
 
@@ -312,16 +312,11 @@ impl LossMachine {
         is_inherited && branch.created + SWEEP_GRACE_MS < facts.now || branch.deadline + ORPHAN_MS < facts.now
     }
 
-    /// A16: notes the keys of a new transaction. `is_visible` says whether an agent has given the word of A24.
+    /// A16: notes the keys of a new transaction.
     ///
     /// # Errors
     /// If an earlier transaction may have used one of them.
-    pub fn claim(
-        &mut self,
-        facts: Facts<'_>,
-        execute: &Execute,
-        is_visible: impl Fn(Xid, &Name) -> bool,
-    ) -> Result<(), (KeyRefusal, LostKey)> {
+    pub fn claim(&mut self, facts: Facts<'_>, execute: &Execute) -> Result<(), (KeyRefusal, LostKey)> {
         let Err(key) = self.claims.claim(facts.machine, facts.losses, execute) else {
             return Ok(());
         };
@@ -330,18 +325,18 @@ impl LossMachine {
             .losses
             .open_of(&key.earlier)
             .find(|one| one.database == name.as_str());
-        let running = || {
+        let may_have_answered = || {
             let view = facts.machine.find_view(&TransactionId::new(&key.earlier).ok()?)?;
             let own = view.branches.iter().find(|one| one.participant == *name)?;
-            let is_coming = is_visible(view.xid?, name) && facts.machine.is_joined(name, own.lineage?);
-            Some((own.state, is_coming))
+            Some(own.state == BranchState::Committing && xa::is_early(own.operation.0.as_deref()?))
         };
-        let refusal = match (listed.map(|loss| loss.until), running()) {
-            // After an early answer the application may have deleted the key. Only the proof tells that from a loss.
-            (_, Some((BranchState::Committing, true))) => KeyRefusal::Unconfirmed,
-            (Some(Some(_)), _) => KeyRefusal::Doubted,
-            (Some(None), _) => KeyRefusal::Lost,
-            (None, _) => KeyRefusal::Unacknowledged,
+        let refusal = match listed.map(|loss| loss.until) {
+            Some(Some(_)) => KeyRefusal::Doubted,
+            Some(None) => KeyRefusal::Lost,
+            // After an early answer, which no record shows, the application may have deleted the key. Only the proof
+            // tells that from a loss.
+            None if may_have_answered() == Some(true) => KeyRefusal::Unconfirmed,
+            None => KeyRefusal::Unacknowledged,
         };
         Err((refusal, key))
     }

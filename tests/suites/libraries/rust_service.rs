@@ -26,10 +26,15 @@ pub(crate) const MARK: &str = "IS_TEST_SERVICE";
 /// The timeout of a `wait` step.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
+enum Stock {
+    Mysql(mysql_async::Pool),
+    Postgres(deadpool_postgres::Pool),
+}
+
 struct Application {
     client: Client,
     orders: deadpool_postgres::Pool,
-    stock: mysql_async::Pool,
+    stock: Stock,
     /// The timeouts are settings of a `Covenant`, so there is one for each pair that was asked for.
     covenants: Mutex<BTreeMap<[Option<Duration>; 2], Covenant>>,
 }
@@ -39,7 +44,10 @@ pub(crate) async fn serve() -> Result<()> {
     let application = Arc::new(Application {
         client: Client::new(&var("COVENANT_ENDPOINT")?)?,
         orders: postgres_pool(&var("ORDERS_URL")?)?,
-        stock: mysql_async::Pool::new(mysql_options(&var("STOCK_URL")?)?),
+        stock: match var("STOCK_URL")? {
+            url if url.starts_with("postgres") => Stock::Postgres(postgres_pool(&url)?),
+            url => Stock::Mysql(mysql_async::Pool::new(mysql_options(&url)?)),
+        },
         covenants: Mutex::default(),
     });
     let listener = TcpListener::bind(var("LISTEN")?).await?;
@@ -60,8 +68,11 @@ impl Application {
             ["timeout_ms", "lock_timeout_ms"].map(|name| script[name].as_u64().map(Duration::from_millis));
         let mut builder = Covenant::builder(self.client.clone())
             .postgres(ORDERS, self.orders.clone())
-            .mysql(STOCK, self.stock.clone())
             .keys_in(ORDERS);
+        builder = match &self.stock {
+            Stock::Mysql(pool) => builder.mysql(STOCK, pool.clone()),
+            Stock::Postgres(pool) => builder.postgres(STOCK, pool.clone()),
+        };
         if let Some(timeout) = timeouts[0] {
             builder = builder.timeout(timeout);
         }
@@ -143,7 +154,7 @@ fn attempt<'a>(tx: &'a Transaction, step: &'a Value) -> BoxFuture<'a, Result<()>
 async fn take(tx: &Transaction, step: &Value) -> Result<()> {
     if let Some(sql) = step["sql"].as_str() {
         match step.text("on")? {
-            STOCK => tx.mysql(STOCK).await?.query_drop(sql).await?,
+            STOCK if var("STOCK_URL")?.starts_with("mysql") => tx.mysql(STOCK).await?.query_drop(sql).await?,
             name => tx.postgres(name).await?.execute(sql, &[]).await?,
         };
     } else if let Some(url) = step["call"].as_str() {

@@ -29,7 +29,10 @@ impl Shop {
     }
 
     pub(crate) async fn start_with(setup: Setup<'_>) -> Result<Self> {
-        let databases = setup.start().await?;
+        Self::on(setup.start().await?).await
+    }
+
+    pub(crate) async fn on(databases: Databases) -> Result<Self> {
         for database in databases.both() {
             // It has no key, so a repeated effect shows as a second row.
             database

@@ -66,11 +66,7 @@ impl Driver {
 
     /// Refuses a new transaction whose key an earlier one has used.
     pub(crate) fn claim_keys(&mut self, execute: &Execute) -> Result<(), Status> {
-        let claimed = self.step_losses(|losses, driver| {
-            let visible = &driver.transactions.visible;
-            let is_visible = |xid, name: &Name| visible.get(&xid).is_some_and(|all| all.contains(name));
-            losses.claim(driver.facts(), execute, is_visible)
-        });
+        let claimed = self.step_losses(|losses, driver| losses.claim(driver.facts(), execute));
         let Err((known, LostKey { database, earlier })) = claimed else {
             return Ok(());
         };

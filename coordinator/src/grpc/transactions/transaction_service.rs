@@ -22,7 +22,6 @@ use crate::grpc::watch::changes;
 use crate::grpc::{Rpc, convert};
 use crate::refusal;
 use crate::transactions::callers::Caller;
-use crate::transactions::reply::Reported;
 
 pub(crate) struct TransactionApi {
     pub(crate) handle: Handle,
@@ -31,9 +30,10 @@ pub(crate) struct TransactionApi {
 }
 
 impl TransactionApi {
-    async fn get(&self, id: &str, created: Option<Timestamp>) -> Result<Reported, Status> {
+    async fn get(&self, id: &str, created: Option<Timestamp>) -> Result<Transaction, Status> {
         let (id, created) = (convert::transaction_id(id)?, convert::created(created)?);
-        self.handle.call(move |driver| driver.get(id, created)).await
+        let found = self.handle.call(move |driver| driver.get(id, created)).await?;
+        Ok(convert::looked_up(&found, created))
     }
 }
 
@@ -71,8 +71,7 @@ impl TransactionService for TransactionApi {
 
     async fn get_transaction(&self, request: Request<GetTransactionRequest>) -> Rpc<GetTransactionResponse> {
         let request = request.into_inner();
-        let found = self.get(&request.transaction_id, request.created).await?;
-        let transaction = Some(convert::transaction(&found));
+        let transaction = Some(self.get(&request.transaction_id, request.created).await?);
         Ok(Response::new(GetTransactionResponse { transaction }))
     }
 
@@ -97,13 +96,14 @@ impl TransactionService for TransactionApi {
         let changes = changes(self.handle.changes.subscribe());
         let present = match &*wanted {
             "" => None,
-            id => Some(Ok(Arc::new(self.get(id, None).await?))),
+            id => Some(Ok(self.get(id, None).await?)),
         };
-        let changes = stream::iter(present).chain(changes).try_filter(move |change| {
+        let changes = changes.try_filter(move |change| {
             std::future::ready(wanted.is_empty() || change.view.transaction_id.as_str() == wanted)
         });
-        let responses = changes.map_ok(|change| WatchTransactionsResponse {
-            transaction: Some(convert::transaction(&change)),
+        let all = stream::iter(present).chain(changes.map_ok(|change| convert::transaction(&change)));
+        let responses = all.map_ok(|one| WatchTransactionsResponse {
+            transaction: Some(one),
         });
         Ok(Response::new(responses.boxed()))
     }
@@ -120,7 +120,7 @@ impl TransactionService for TransactionApi {
             driver.abort(id, created, covenant_rules::AbortReason::Caller)
         };
         let pending = self.handle.call(abort).await?;
-        let transaction = Some(convert::transaction(&pending.wait().await?));
+        let transaction = Some(convert::looked_up(&pending.wait().await?, created));
         Ok(Response::new(AbortTransactionResponse { transaction }))
     }
 }

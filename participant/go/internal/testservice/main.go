@@ -46,7 +46,11 @@ func serve() error {
 	if err != nil {
 		return err
 	}
-	stock, err := mysqlurl.Open(os.Getenv("STOCK_URL"))
+	open, pool := mysqlurl.Open, covenant.MySQL
+	if strings.HasPrefix(os.Getenv("STOCK_URL"), "postgres") {
+		open, pool = func(url string) (*sql.DB, error) { return sql.Open("pgx", url) }, covenant.Postgres
+	}
+	stock, err := open(os.Getenv("STOCK_URL"))
 	if err != nil {
 		return err
 	}
@@ -54,7 +58,7 @@ func serve() error {
 	stock.SetMaxIdleConns(maxIdleConnections)
 	cov, err := covenant.New(covenant.Config{
 		Coordinator:        os.Getenv("COVENANT_ENDPOINT"),
-		Databases:          map[string]covenant.Pool{"orders": covenant.Postgres(orders), "stock": covenant.MySQL(stock)},
+		Databases:          map[string]covenant.Pool{"orders": covenant.Postgres(orders), "stock": pool(stock)},
 		KeysIn:             "orders",
 		ConnectionSettings: connectionSettings[os.Getenv("CONNECTION_SETTINGS")],
 	})

@@ -25,13 +25,14 @@ POOL_SIZE = 16
 OUTCOMES: dict[type, str] = {Unknown: "unknown", Heuristic: "heuristic", Deadlock: "deadlock"}
 
 SETTINGS, ORDERS_URL = os.getenv("CONNECTION_SETTINGS"), os.environ["ORDERS_URL"]
+STOCK_URL = os.environ["STOCK_URL"].replace("mysql:", "mysql+pymysql:", 1).replace("postgres:", "postgresql+psycopg:", 1)
 
 # Only an engine has sessions.
 pools: dict[str, Any] = {
     "orders": sqlalchemy.create_engine(ORDERS_URL.replace("postgres:", "postgresql+psycopg:"))
     if SETTINGS
     else ConnectionPool(ORDERS_URL, min_size=2, max_size=POOL_SIZE, open=True),
-    "stock": sqlalchemy.create_engine(os.environ["STOCK_URL"].replace(":", "+pymysql:", 1), pool_size=POOL_SIZE),
+    "stock": sqlalchemy.create_engine(STOCK_URL, pool_size=POOL_SIZE),
 }
 covenant = Covenant(os.environ["COVENANT_ENDPOINT"], pools, keys_in="orders", connection_settings=SETTINGS)
 services = httpx.Client(transport=Transport(), timeout=WAIT_TIMEOUT_S)

@@ -1,6 +1,7 @@
 //! Gives the application its connection to PostgreSQL.
 
 mod errors;
+mod inquiry;
 mod limits;
 mod own;
 mod session;

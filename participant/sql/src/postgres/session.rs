@@ -54,9 +54,14 @@ impl Pool for deadpool_postgres::Pool {
                 has_snapshot: false,
                 prepares: false,
                 last_writer: None,
+                ticket: None,
             };
             Ok(Box::new(session) as Box<dyn Session>)
         })
+    }
+
+    fn has_committed<'a>(&'a self, ticket: &'a str) -> BoxFuture<'a, Option<bool>> {
+        Box::pin(super::inquiry::has_committed(self, ticket))
     }
 
     fn roll_back_prepared<'a>(&'a self, id: &'a XaId) -> BoxFuture<'a, bool> {
@@ -88,6 +93,7 @@ pub(super) struct PostgresSession {
     prepares: bool,
     /// The last statement from `prepare_cached` that returns the rows which it changes.
     last_writer: Option<Statement>,
+    ticket: Option<String>,
 }
 
 /// Whether the branch has the label and the timeouts of its plan.
@@ -365,6 +371,10 @@ impl Session for PostgresSession {
             let asked = self.ask_if_written().await;
             asked.map_err(|error| own_failure(&self.plan.database, error))
         }))
+    }
+
+    fn ticket(&self) -> Option<String> {
+        self.ticket.clone()
     }
 
     fn claim<'a>(&'a mut self, key: &'a str, wait: Duration) -> BoxFuture<'a, Result<Option<String>, Error>> {

@@ -1,5 +1,6 @@
 //! Writes the statements that open a branch, claim a key and insert the proof.
 
+use super::inquiry::TICKET;
 use super::own::Own;
 use crate::session::Plan;
 
@@ -58,11 +59,13 @@ pub(super) fn proof_if_written(plan: &Plan) -> Own {
     Own::Query(sql.into(), about(plan, "if written".into()))
 }
 
-/// Gives whether the branch has written. It makes the checks of the proof, and makes a commit as durable as a prepared branch's.
+/// Gives a [`TICKET`] if the branch has written. It makes the checks of the proof, and makes a commit as durable as a prepared branch's.
 pub(super) fn has_written(plan: &Plan) -> Own {
-    let sql = "SELECT (covenant_agent.prove('open', $1, 'never') OR pg_current_xact_id_if_assigned() IS NOT NULL \
+    let sql = format!(
+        "SELECT CASE WHEN covenant_agent.prove('open', $1, 'never') OR pg_current_xact_id_if_assigned() IS NOT NULL \
         OR EXISTS (SELECT FROM pg_locks l JOIN pg_foreign_table f ON f.ftrelid = l.relation \
-        WHERE l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock'))::text";
+        WHERE l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock') THEN {TICKET} END"
+    );
     Own::Query(
         sql.into(),
         vec![format!("{:032x}", plan.identity.unwrap_or_default())],

@@ -21,6 +21,9 @@ use crate::work::{attach_early, attach_key, attach_tree};
 /// The coordinator's default time for votes.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a database is asked about a commit that it has not answered.
+const INQUIRY_WAIT: Duration = Duration::from_secs(5);
+
 /// This run is rolled back, but an earlier one with its key is half done.
 const KEY_LOST: &str = "KEY_LOST";
 
@@ -125,6 +128,11 @@ async fn finish(mut ending: Ending, reply: &Reply) -> Result<Committed, Error> {
             message: format!("{KEY_LOST}: {message}"),
             reason: KEY_LOST,
         },
+        Error::Aborted { code, message } if code == "KEY_UNCONFIRMED" => Error::Unknown {
+            transaction_id: None,
+            message: format!("{code}: {message}"),
+            reason: "KEY_IN_USE",
+        },
         Error::Aborted { code, message } if code == DEADLOCK => {
             settings.directory.deadlock(id).await.unwrap_or(Error::Deadlock {
                 description: message,
@@ -136,11 +144,24 @@ async fn finish(mut ending: Ending, reply: &Reply) -> Result<Committed, Error> {
 }
 
 async fn commit_alone(shared: &Shared, session: Box<dyn Session>) -> Result<(), Error> {
-    let database = session.plan().database.clone();
-    match timeout(shared.settings.commit_timeout, session.commit()).await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(shared.explain(error.at_commit()).await),
-        Err(late) => Err(Error::unanswered_commit(&database, shared.id.as_str(), late)),
+    let (database, ticket) = (session.plan().database.clone(), session.ticket());
+    let error = match timeout(shared.settings.commit_timeout, session.commit()).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(error)) => shared.explain(error.at_commit()).await,
+        Err(late) => Error::unanswered_commit(&database, shared.id.as_str(), late),
+    };
+    let (Error::Unknown { .. }, Some(ticket), Ok((_, pool))) =
+        (&error, ticket, shared.settings.local(&database))
+    else {
+        return Err(error);
+    };
+    match timeout(INQUIRY_WAIT, pool.has_committed(&ticket)).await {
+        Ok(Some(true)) => Ok(()),
+        Ok(Some(false)) => Err(Error::unreachable(
+            &database,
+            "it broke during the commit, which was rolled back",
+        )),
+        Ok(None) | Err(_) => Err(error),
     }
 }
 

@@ -19,7 +19,7 @@ impl World {
         for (database, id) in application.named.iter().enumerate() {
             let mut list = xa::write_list(std::slice::from_ref(id)).ok_or("a branch makes no list")?;
             if database == 0 && application.has_key {
-                list = xa::with_key(&list, "the key");
+                list = xa::with_early(&xa::with_key(&list, "the key"));
             }
             branches.push((name(database), list.into_bytes().into()));
         }
@@ -40,11 +40,7 @@ impl World {
         };
         let is_new = |view: coordinator::View| view.outcome == OutcomeKind::NotFound;
         if application.has_key && self.servers[0].view(self.now, first).is_some_and(is_new) {
-            let server = &mut self.servers[0];
-            let visible = server.beside.0.visible.clone();
-            let claimed = server.rule(self.now, |rules, facts| {
-                rules.claim(facts, &execute, |xid, _| visible.contains(&xid))
-            });
+            let claimed = self.servers[0].rule(self.now, |rules, facts| rules.claim(facts, &execute));
             match &claimed {
                 Err((KeyRefusal::Unconfirmed, _)) => {
                     self.see("key unconfirmed after an early answer");
@@ -87,8 +83,6 @@ impl World {
     }
 
     pub(crate) fn answer_early(&mut self, at: usize) {
-        let xid = self.visible_attempt(at);
-        self.servers[0].beside.0.visible.extend(xid);
         self.applications[at].has_key = false;
     }
 

@@ -21,8 +21,6 @@ pub(crate) struct Beside {
     pub(crate) abandoned: Abandoned,
     /// The last scan of the XA resource.
     pub(crate) seen: Overdue,
-    /// The attempts for which the first agent has given the word of A24.
-    pub(crate) visible: Vec<Xid>,
     pub(crate) losses: Losses,
     /// The stored changes of the losses, each with its position.
     changes: Vec<(usize, LossRecord)>,

@@ -4,6 +4,7 @@
 //! `--nocapture`, each prints its name and its time. No scenario depends on another. The variable `SCENARIO` chooses those
 //! whose names contain one of its texts, with commas between them.
 
+mod answers;
 mod calls;
 mod commits;
 mod cost;
@@ -120,6 +121,10 @@ const SCENARIOS: &[(&str, Scenario)] = named![
     deadlocks::a_transaction_that_waits_for_itself_is_told_and_not_repeated,
     nested::the_tree_of_what_committed_is_stored,
     faults::a_lost_answer_is_asked_for_again,
+    answers::a_commit_alone_is_never_denied,
+    answers::the_only_writers_database_tells_its_outcome,
+    answers::the_coordinator_tells_the_outcome_of_prepared_branches,
+    answers::a_deleted_key_waits_for_its_agent,
     losses::only_a_manual_commit_makes_an_abort_partial,
     losses::work_in_another_copy_of_a_database_is_a_plain_abort,
     losses::the_retry_of_a_half_done_key_is_told_so,

@@ -134,12 +134,6 @@ async fn cancel_the_wait_for_a_standby(
     check: impl AsyncFnOnce(Running) -> Result<Value>,
 ) -> Result<()> {
     let orders = stage.shop.databases.orders.clone();
-    let expect = async |names: &str| {
-        orders
-            .admin(&format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'"))
-            .await?;
-        orders.admin("SELECT pg_reload_conf()").await
-    };
     let cancel = async || {
         let waiting =
             "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
@@ -147,7 +141,29 @@ async fn cancel_the_wait_for_a_standby(
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    expect("absent").await?;
+    wait_for_an_absent_standby(&orders).await?;
+    let running = stage.first.run(&only(ORDERS, "unreplicated").key("unreplicated"));
+    let answer = tokio::select! {
+        answer = check(running) => answer,
+        () = cancel() => bail!("PostgreSQL does not answer"),
+    };
+    name_standbys(&orders, "").await?;
+    answer?;
+    stage.shop.databases.wait_joined().await?;
+    stage.shop.expect_in(ORDERS, "unreplicated");
+    stage.shop.settles().await
+}
+
+pub(super) async fn name_standbys(orders: &Database, names: &str) -> Result<()> {
+    orders
+        .admin(&format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'"))
+        .await?;
+    orders.admin("SELECT pg_reload_conf()").await
+}
+
+/// Makes every later commit wait.
+pub(super) async fn wait_for_an_absent_standby(orders: &Database) -> Result<()> {
+    name_standbys(orders, "absent").await?;
     // The setting applies once the checkpointer has read it, and a commit then waits.
     let waits = eventually(async || {
         let write = orders.admin("CREATE TABLE probe (); DROP TABLE probe");
@@ -156,15 +172,5 @@ async fn cancel_the_wait_for_a_standby(
         ensure!(late.is_err() && waiting.await? > 0, "no commit waits");
         Ok(())
     });
-    waits.await?;
-    let running = stage.first.run(&only(ORDERS, "unreplicated").key("unreplicated"));
-    let answer = tokio::select! {
-        answer = check(running) => answer,
-        () = cancel() => bail!("PostgreSQL does not answer"),
-    };
-    expect("").await?;
-    answer?;
-    stage.shop.databases.wait_joined().await?;
-    stage.shop.expect_in(ORDERS, "unreplicated");
-    stage.shop.settles().await
+    waits.await
 }

@@ -46,6 +46,8 @@ class Branch(ABC):
 
     is_blank = False
     """It holds no lock yet, and its announcement waits until `expect` has seen what its first statement is."""
+    ticket = ""
+    """It lets another connection ask about the commit of the only writer."""
     has_snapshot = True
     """A query of the library would change nothing. Until then the application may choose its isolation level."""
 
@@ -496,9 +498,18 @@ class Branch(ABC):
         """Rolls the branch back in whatever state it is, on a new connection if its own is gone."""
         await self.give_back(undo=True)
         if self.may_be_prepared and self.source:
-            lease = await self.source.borrow(ASYNCIO if self.is_async else BLOCKING, GRACE_S)
-            self.raw, self.driver, self.is_cut, self.lease = lease.raw, lease.driver, False, lease
+            self.replace_lease(await self.source.borrow(ASYNCIO if self.is_async else BLOCKING, GRACE_S))
             await self.give_back(undo=True)
+
+    def replace_lease(self, lease: Lease) -> None:
+        """Takes another connection, after its own has been given back."""
+        self.raw, self.driver, self.is_cut, self.lease = lease.raw, lease.driver, False, lease
+
+    def unconfirmed(self, why: object) -> Unknown:
+        """The error for a commit in one phase that got no answer."""
+        advice = f"without one, look for its changes in {self.name} once that session has ended there"
+        advice = f"The coordinator cannot tell. Repeat the work only under the same key; {advice}"
+        return Unknown("CONNECTION_LOST", f"{self.name} did not confirm the commit ({why}). {advice}")
 
     async def take_step(self, io: Waiter, step: Callable[[Branch], Awaitable[Any]]) -> Any:
         """Runs a step of the library, once nothing else uses the connection."""

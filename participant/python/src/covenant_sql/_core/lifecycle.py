@@ -21,8 +21,9 @@ from covenant_client.waiting import BLOCKING, Waiter, block
 from ..errors import Aborted, AlreadyDone, Deadlock, Error, Heuristic, Misuse, SetupError, Unknown, causes_of, marked
 from .branch import Branch
 from .formats import MAX_DURATION_MS, MAX_RECEIPT_CHARACTERS, read_context, read_receipt, with_early, write_receipt
+from .inquiry import inquire
 from .opening import Opening
-from .outcome import half_done, judge
+from .outcome import half_done, how_to_ask, judge
 from .postgres import PostgresBranch
 from .recording import ACTIVE
 from .scope import Scope
@@ -379,11 +380,14 @@ class Core(Opening):
     async def _commit_alone(self, io: Waiter, branch: Branch) -> None:
         self._is_handed_over = True
         (error,) = await run_steps(io, [branch], lambda one: one.commit_alone(), self.state.left_s())
-        if isinstance(error, Error):
+        if error and not isinstance(error, Error):
+            cause, error = error, branch.unconfirmed(error)
+            error.__cause__ = cause
+        if isinstance(error, Unknown) and error.code == "CONNECTION_LOST":
+            error = await inquire(io, branch, self.setup.sources.get(branch.name), error)
+        if error:
             self._is_handed_over = isinstance(error, Unknown)
             raise error
-        if error:
-            raise Unknown("CONNECTION_LOST", f"{branch.name} did not confirm the commit ({error})") from error
 
     async def _commit_in_test(self, io: Waiter, branches: list[Branch], is_only_sql: bool) -> None:
         assert self.recorded
@@ -473,7 +477,7 @@ class Core(Opening):
         except Aborted:
             return None
         why = "a later run found the key free and failed, but the key's database may have lost this commit"
-        return self.state.own(Unknown("UNKNOWN", f"{why}; `covenant tx show {self.state.id}` shows it"))
+        return self.state.own(Unknown("UNKNOWN", f"{why}; {how_to_ask(self.state.id)}"))
 
     async def _clean_up(self, io: Waiter, was_interrupted: bool) -> None:
         if self.recorded and isinstance(self.key, str):

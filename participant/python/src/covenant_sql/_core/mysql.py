@@ -466,7 +466,7 @@ class MysqlBranch(Branch):
         except self.driver.errors as error:
             if self.driver.number(error) in CONFLICTS:
                 raise self._explain_own(error) from error
-            raise Unknown("CONNECTION_LOST", f"{self.name} did not confirm the commit ({error})") from error
+            raise self.unconfirmed(error) from error
         self.is_open = False
 
     async def roll_back_open(self) -> None:

@@ -13,10 +13,10 @@ from .state import State
 
 def judge(outcome: client.Outcome, state: State, named_log: str | None) -> tuple[str, ...]:
     """Returns what is pending after a commit, and raises for any other outcome."""
-    view, look = outcome.view, f"`covenant tx show {state.id}` shows it"
+    view = outcome.view
     if outcome.is_heuristic:
         why = "a branch was decided manually or lost, so only a part may have taken effect"
-        raise state.own(Heuristic("HEURISTIC", f"{why}; {look}"))
+        raise state.own(Heuristic("HEURISTIC", f"{why}; `covenant tx show {state.id}` shows it"))
     if named_log in (None, hex_of(view.xid.lineage_high, view.xid.lineage_low)):
         if isinstance(outcome, client.Committed):
             return outcome.pending
@@ -26,14 +26,21 @@ def judge(outcome: client.Outcome, state: State, named_log: str | None) -> tuple
     why = outcome.why if isinstance(outcome, client.Unknown) else f"the answer was {types.Outcome.Name(view.outcome)}"
     if isinstance(outcome, client.Committed | client.Aborted):
         why = "the answer came from another log than the one that the branches name"
-    raise Unknown("UNKNOWN", f"the transaction may have committed, or may still commit: {why}; {look}")
+    raise Unknown("UNKNOWN", f"the transaction may have committed, or may still commit: {why}; {how_to_ask(state.id)}")
 
 
-def half_done(aborted: Aborted) -> Heuristic | None:
+def how_to_ask(id: str) -> str:
+    """The advice after an unknown outcome of Execute."""
+    return f"`covenant tx get {id}` tells the outcome, once it is decided"
+
+
+def half_done(aborted: Aborted) -> Heuristic | Unknown | None:
     """The error for a run that is rolled back, if its code says that a part of the work may remain."""
     if aborted.code == "BRANCH_NOT_PREPARED":
         why = "a branch was finished manually before the vote, and may have committed"
         return marked(Heuristic(aborted.code, f"{why}; {aborted.message}"), "HEURISTIC", "partial")
+    if aborted.code == "KEY_UNCONFIRMED":
+        return Unknown("KEY_IN_USE", f"{aborted.code}: {aborted.message}")
     if aborted.code == "KEY_LOST":
         why = "an earlier run with this key may be half done, so do not repeat it yet"
         return Heuristic(aborted.code, f"{why}; {aborted.message}")

@@ -12,6 +12,7 @@ from .._drivers import Commit, PostgresDriver, Status, as_text, filled
 from ..errors import Aborted, Conflict, Error, Misuse, SetupError, Unknown
 from .branch import Branch, Claim, key_in_use
 from .formats import label_of
+from .inquiry import TICKET
 from .notifications import ADVICE
 from .settings import Server, Settings
 from .statements import ending_in, first_word, is_repeatable
@@ -320,7 +321,8 @@ class PostgresBranch(Branch):
         self.check_connection()
         await self._before_own_query()
         with self._own():
-            await self.driver.call("SELECT covenant_agent.prove('open', %s, 'never')", [self.identity])
+            rows = await self.driver.ask(f"SELECT {TICKET}, covenant_agent.prove('open', %s, 'never')", [self.identity])
+        self.ticket = as_text(rows[0][0])
 
     async def prepare(self, always: bool) -> None:
         self._check_idle()
@@ -378,11 +380,8 @@ class PostgresBranch(Branch):
             with self._own():
                 result = await self._commit()
         except Error as error:
-            said = self.driver.report(error.__cause__ or error)
-            # A fatal error may come after a commit, and an error of the class 08 may be a pooler's.
-            if self.driver.is_closed() or said.severity != "ERROR" or (said.state or "08").startswith("08"):
-                why = f"the connection to {self.name} broke during the commit"
-                raise Unknown("CONNECTION_LOST", why) from error.__cause__
+            if not self.driver.is_refusal(error.__cause__ or error):
+                raise self.unconfirmed("the connection broke during the commit") from error.__cause__
             raise
         self.is_open = False
         if result is Commit.ROLLED_BACK:

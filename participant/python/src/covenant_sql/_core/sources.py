@@ -112,6 +112,10 @@ class Source:
         got.source = self
         return got
 
+    async def borrow_another(self, io: Waiter, timeout: float) -> Lease:
+        """As `borrow`, in any thread, and in place of a connection that has broken."""
+        return await self.borrow(io, timeout)
+
     def needs_asyncio(self) -> SetupError:
         """The error for a source that blocking code cannot use."""
         return SetupError("BAD_SOURCE", f"the connections to {self.name} are for asyncio; use AsyncCovenant")

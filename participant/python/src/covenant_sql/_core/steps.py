@@ -122,7 +122,7 @@ async def run_steps(io: Waiter, branches: Sequence[Branch], step: Step, seconds:
     If the time is up, or the wait is interrupted, the steps get `GRACE_S` more. Then their connections are cut.
     """
     if not (branches and _can_run_here(io, branches[0])):
-        return await _wait(io, {branch: _start(branch, step) for branch in branches}, seconds)
+        return await run_aside(io, branches, step, seconds)
     if len(branches) == 1:
         return [await _run_here(branches[0], step, seconds)]
     jobs, until = {branch: _start(branch, step) for branch in branches[1:]}, time.monotonic() + seconds
@@ -132,6 +132,11 @@ async def run_steps(io: Waiter, branches: Sequence[Branch], step: Step, seconds:
         await _wait(io, jobs, 0)
         raise
     return [first, *await _wait(io, jobs, until - time.monotonic())]
+
+
+async def run_aside(io: Waiter, branches: Sequence[Branch], step: Step, seconds: float) -> list[Any]:
+    """As `run_steps`, but never in this thread, where the watchman could not end a wait for a new connection."""
+    return await _wait(io, {branch: _start(branch, step) for branch in branches}, seconds)
 
 
 @asynccontextmanager
@@ -178,8 +183,7 @@ async def clean_up(io: Waiter, branches: Sequence[Branch], step: Step) -> list[A
             return error
 
     if step is Branch.abort and any(branch.may_be_prepared for branch in branches):
-        # The watchman could not end the wait for a new connection.
-        return await _wait(io, {branch: _start(branch, quietly) for branch in branches}, CLEAN_UP_S)
+        return await run_aside(io, branches, quietly, CLEAN_UP_S)
     if all(_can_run_here(io, branch) and not branch.is_open for branch in branches):
         # These hardly wait, so another thread would only cost time.
         return [await _run_here(branch, quietly, CLEAN_UP_S) for branch in branches]

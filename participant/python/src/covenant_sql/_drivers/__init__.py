@@ -232,6 +232,11 @@ class PostgresDriver(Driver):
         """Reads settings with SHOW, which leaves the choice of the isolation level open."""
         return [(await self.run(f"SHOW {name}")).rows[0][0] for name in names]
 
+    def is_refusal(self, error: BaseException) -> bool:
+        """Whether the statement has certainly failed. A fatal error may follow a commit, and class 08 may be a pooler's."""
+        said = self.report(error)
+        return not self.is_closed() and said.severity == "ERROR" and not (said.state or "08").startswith("08")
+
     def is_closed(self) -> bool:
         return self.status() is Status.CLOSED
 

@@ -109,3 +109,17 @@ class AliasSource(Source):
         if (entry := enclosing()) and is_elsewhere(entry):
             refuse_if_bound(entry, self.alias)
         return AliasLease(connections[self.alias])
+
+    async def borrow_another(self, io: Waiter, timeout: float) -> Lease:
+        return _Spare(connections[self.alias])
+
+
+class _Spare(Lease):
+    """A connection with an alias's settings. The alias itself cannot connect again while its atomic block is open."""
+
+    def __init__(self, wrapper: Any) -> None:
+        super().__init__(wrapper.get_new_connection(wrapper.get_connection_params()))
+        self._pool = getattr(wrapper, "pool", None)
+
+    async def give_back(self, is_clean: bool) -> None:
+        self._pool.putconn(self.raw) if self._pool else self.raw.close()

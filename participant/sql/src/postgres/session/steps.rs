@@ -37,7 +37,8 @@ impl PostgresSession {
     pub(super) async fn ask_if_written(&mut self) -> Result<(), tokio_postgres::Error> {
         let mut all = self.opening();
         all.push(statements::has_written(&self.plan));
-        self.has_written = self.own().send(&all).await?.first().and_then(Option::as_deref) != Some("false");
+        self.ticket = self.own().send(&all).await?.into_iter().next().flatten();
+        self.has_written = self.ticket.is_some();
         Ok(())
     }
 

@@ -26,7 +26,8 @@ Exit codes:
 
 If the id has no record, --created makes the answer more precise. Give the time that `covenant transfer`
 printed. NOT_FOUND then means `not committed as of now`, and an id from before the retention cutoff is EXPIRED
-or UNKNOWN.
+or UNKNOWN. The id of a transaction with its own SQL is UNKNOWN too, because one that writes to only one
+database commits without the coordinator.
 
 OUTCOME is the result that you can rely on. COMMITTED and ABORTED are final. STATE shows the progress:
 PREPARING, DECIDING, COMMITTING (not every branch has acknowledged), COMMITTED, ABORTING or ABORTED. IN-DOUBT
@@ -165,7 +166,7 @@ pub(super) async fn show(args: ShowArgs) -> Result<Exit, Failure> {
     }
     if !is_known && covenant_agent::xa::first_run(&id).is_some() {
         say(&format!(
-            "A transaction with its own SQL is known here only from its commit on. `covenant waits {id}` shows its lock waits and deadlocks."
+            "A transaction with its own SQL is known here only from its commit on, and never if it writes to only one database. `covenant waits {id}` shows its lock waits and deadlocks."
         ));
     } else if !is_known
         && !client

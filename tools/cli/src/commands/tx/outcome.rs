@@ -2,6 +2,7 @@
 //!
 //! A command is suggested only if it can tell more than the last one did.
 
+use covenant_agent::xa::{MAY_HAVE_COMMITTED_ALONE, first_run};
 use covenant_client::{Error, Outcome, UnixMillis, Unknown, Why, from_timestamp};
 use tonic::Status;
 
@@ -74,6 +75,11 @@ fn wrong_address(id: &str, created: Option<UnixMillis>, address: &str, kind: Ser
     )
 }
 
+/// Whether the coordinator's only doubt is that a library may have committed without it.
+fn is_unrecorded(unknown: &Unknown) -> bool {
+    (unknown.known.as_ref()).is_some_and(|view| view.detail == MAY_HAVE_COMMITTED_ALONE)
+}
+
 /// What an outcome means, and the commands to run next, the safest first.
 fn advice(
     outcome: &Outcome,
@@ -83,6 +89,8 @@ fn advice(
     again: Option<&str>,
 ) -> (String, Vec<String>) {
     let [get, abort] = ["get", "abort"].map(|verb| tx_command(verb, id, created, endpoint));
+    let began = first_run(id);
+    let fence = tx_command("abort", id, began, endpoint);
     let (id, again, mut next) = (quoted(id), again.map(str::to_owned), Vec::new());
     let since = outcome
         .view()
@@ -115,6 +123,11 @@ fn advice(
         Outcome::Unknown(unknown) if is_too_old && matches!(unknown.why, Why::Said) => {
             format!("the outcome of {id} is UNKNOWN: {too_old}")
         }
+        Outcome::Unknown(unknown) if is_unrecorded(unknown) => format!(
+            "the outcome of {id} is UNKNOWN: {unknown}\nIf it wrote to one database, only that database can tell: look \
+             for its key with `covenant tx show --key KEY`, or for its changes. If its library reported the reason \
+             UNKNOWN, it cannot commit without the coordinator, and this decides it: {fence}"
+        ),
         Outcome::Unknown(unknown) => {
             next.push(get);
             next.extend(again.filter(|_| !matches!(unknown.why, Why::Said)));

@@ -417,8 +417,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
 
   UnknownOutcomeException unconfirmed(Exception cause) {
     core.setup.failures.saw(this, cause);
-    String why = name + " did not confirm the commit (" + cause.getMessage() + ")";
-    return new UnknownOutcomeException("CONNECTION_LOST", state.id, why, cause);
+    return UnknownOutcomeException.unconfirmed(name, state.id, cause.getMessage(), cause);
   }
 
   /** Whether the application is inside a call. After the transaction's end, no new one begins. */

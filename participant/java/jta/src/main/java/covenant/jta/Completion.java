@@ -126,8 +126,15 @@ final class Completion {
     List<Branch> others = branches.stream().filter(one -> one != writer).toList();
     Map<String, String> own = prepare(others, null, inParallel);
     if (own.isEmpty()) {
-      Writers.check(writer);
-      commitAlone(writer);
+      String ticket = Writers.check(writer);
+      try {
+        commitAlone(writer);
+      } catch (UnknownOutcomeException e) {
+        if (!e.reason().equals("CONNECTION_LOST")) {
+          throw e;
+        }
+        Inquiry.settle(writer, ticket, e);
+      }
     } else {
       own.putAll(prepare(List.of(writer), writer, false));
     }
@@ -333,7 +340,10 @@ final class Completion {
 
   /** This run is rolled back. It throws if the code says that a part of the work may remain. */
   private AbortedException failUnlessHalfDone(AbortedException aborted)
-      throws HeuristicMixedException {
+      throws HeuristicMixedException, UnknownOutcomeException {
+    if (aborted.code().equals("KEY_UNCONFIRMED")) {
+      throw new UnknownOutcomeException("KEY_IN_USE", state.id, aborted.getMessage(), null);
+    }
     if (aborted.code().equals("BRANCH_NOT_PREPARED")) {
       throw heuristic("a branch was finished manually before the vote, and may have committed");
     }
@@ -414,15 +424,12 @@ final class Completion {
   }
 
   private UnknownOutcomeException unknown(String why, Throwable cause) {
-    return new UnknownOutcomeException("UNKNOWN", state.id, why + shownBy(), cause);
+    String advice = "; `covenant tx get " + state.id + "` tells the outcome, once it is decided";
+    return new UnknownOutcomeException("UNKNOWN", state.id, why + advice, cause);
   }
 
   private HeuristicMixedException heuristic(String why) {
-    return new HeuristicMixedException(why + shownBy());
-  }
-
-  private String shownBy() {
-    return "; `covenant tx show " + state.id + "` shows it";
+    return new HeuristicMixedException(why + "; `covenant tx show " + state.id + "` shows it");
   }
 
   /** Returns the connections, and rolls back whatever was not handed over. */

@@ -117,7 +117,8 @@ final class Enlisted {
       Heuristic what = XaErrors.heuristic(e);
       String said = resource.name() + " did not confirm the commit (" + XaErrors.describe(e) + ")";
       if (what == null) {
-        throw new UnknownOutcomeException("CONNECTION_LOST", state.id, said, e);
+        throw UnknownOutcomeException.unconfirmed(
+            resource.name(), state.id, XaErrors.describe(e), e);
       }
       phase = Phase.DONE;
       if (what == Heuristic.HEURISTIC_MIXED || what == Heuristic.HEURISTIC_HAZARD) {

@@ -289,7 +289,7 @@ final class PostgresBranch extends Branch {
   }
 
   /** A fatal error may come after a commit, and one of the class 08 may be a pooler's. */
-  private static boolean isRefusal(SQLException error) {
+  static boolean isRefusal(SQLException error) {
     return sqlState(error).matches("(?!08|57P|58|XX|99).{5}");
   }
 

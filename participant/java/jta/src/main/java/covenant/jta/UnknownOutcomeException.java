@@ -4,7 +4,7 @@ import jakarta.transaction.SystemException;
 
 /**
  * The transaction may have committed, or may still commit. This is not a failure: repeat the work
- * only with the same key, or look the id up.
+ * only with the same key, or follow the message.
  */
 public final class UnknownOutcomeException extends SystemException {
   private static final long serialVersionUID = 1;
@@ -19,7 +19,16 @@ public final class UnknownOutcomeException extends SystemException {
     initCause(Causes.shown(why, cause));
   }
 
-  /** The id for {@code covenant tx get}. */
+  /** For a commit in one phase that got no answer. */
+  static UnknownOutcomeException unconfirmed(String name, String id, String why, Throwable cause) {
+    String text =
+        "%1$s did not confirm the commit (%2$s). The coordinator cannot tell. Repeat the"
+            + " work only under the same key; without one, look for its changes in %1$s once that"
+            + " session has ended there";
+    return new UnknownOutcomeException("CONNECTION_LOST", id, text.formatted(name, why), cause);
+  }
+
+  /** The transaction's id. With the reason UNKNOWN, {@code covenant tx get} finds its outcome. */
   public String transactionId() {
     return transactionId;
   }

@@ -6,6 +6,8 @@ import java.util.List;
 /** Finds the branch that can commit without the coordinator, because all others have only read. */
 final class Writers {
   private static final String HAS_WRITTEN = "SELECT pg_current_xact_id_if_assigned()";
+  private static final String CHECK =
+      "SELECT " + Inquiry.TICKET + ", covenant_agent.prove('open', ?, 'never')";
 
   private Writers() {}
 
@@ -30,11 +32,14 @@ final class Writers {
     }
   }
 
-  /** Makes the checks of the proof, and makes its commit as durable as a prepared branch's. */
-  static void check(PostgresBranch writer) {
+  /**
+   * Makes the checks of the proof, and makes its commit as durable as a prepared branch's. Returns
+   * the ticket for an {@link Inquiry}.
+   */
+  static String check(PostgresBranch writer) {
     try {
       writer.beforeProof();
-      writer.query("SELECT covenant_agent.prove('open', ?, 'never')", writer.identity);
+      return writer.query(CHECK, writer.identity).get(0);
     } catch (SQLException | RuntimeException e) {
       throw writer.explain(e);
     }
