@@ -17,7 +17,8 @@ extract(epoch FROM now()), pg_current_xact_id_if_assigned())`
 	// pgInquiry succeeds if the transaction of the ticket has committed, and fails with pgRolledBack if it never will.
 	pgInquiry = `DO $$ DECLARE sent numeric[] := ARRAY[TICKET]; id xid8 := sent[3]::text; BEGIN
 IF (extract(epoch FROM pg_postmaster_start_time())::numeric = sent[1] AND id IS NOT NULL
-  AND (SELECT stats_reset FROM pg_stat_bgwriter) < to_timestamp(sent[2])) IS NOT TRUE THEN RAISE 'the server cannot tell'; END IF;
+  AND (SELECT stats_reset FROM pg_stat_bgwriter) < to_timestamp(sent[2])) IS NOT TRUE
+THEN RAISE 'the server cannot tell'; END IF;
 FOR i IN 1..60 LOOP
   EXIT WHEN pg_xact_status(id) <> 'in progress';
   PERFORM pg_sleep(0.05), pg_stat_clear_snapshot();

@@ -3,8 +3,8 @@
 They become the package ``covenant``, as the .proto files name it, together with the SQL that Python shares with Rust. A
 source distribution has them in ``stubs/``, because the rest of the repository is not in it.
 
-Stubs refuse to load with an older grpcio or protobuf than the one that generated them. So the package's dependencies are
-read from the stubs, and any version of grpcio-tools gives a package that works.
+Stubs refuse to load with an older grpcio or protobuf than the one that generated them, although they need nothing newer.
+Applications often have an older one, so those checks are lowered to the versions that the package is tested with.
 """
 
 from __future__ import annotations
@@ -16,10 +16,17 @@ from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
-from hatchling.metadata.plugin.interface import MetadataHookInterface
 
 PROTO_FILES = ["covenant/v1/*.proto", "covenant/ledger/v1/*.proto"]
-OTHER_DEPENDENCIES = ["cryptography>=42"]
+OLDEST_GRPCIO = "1.64.0"
+PROTOBUF_CHECK = """import google.protobuf
+
+try:
+    from google.protobuf import unknown_fields as _unknown_fields
+    from google.protobuf.internal import builder as _builder
+except ImportError as error:
+    raise ImportError(f"protobuf {google.protobuf.__version__} is too old for Covenant; install protobuf>=4.25") from error
+"""
 
 
 def stubs(root: Path, scratch: str) -> Path:
@@ -37,31 +44,26 @@ def stubs(root: Path, scratch: str) -> Path:
     files = sorted(str(file.relative_to(proto)) for pattern in PROTO_FILES for file in proto.glob(pattern))
     if protoc.main(["protoc", f"-I{proto}", f"-I{well_known}", *outputs, *files]) != 0:
         raise RuntimeError("the .proto files do not compile; the compiler said why above")
+    lower_checks(package)
     (package / "py.typed").touch()
     for sql in ("outbox/sql/outbox.sql", "action/sql/barrier.sql"):
         shutil.copy(root.parent / sql, package)
     return package
 
 
-def version_in(stub: Path, label: str) -> str:
-    """The version that follows `label` in a generated file."""
-    if found := re.search(rf"{label}\W+(\d+\.\d+\.\d+)", stub.read_text("utf-8")):
-        return found[1]
-    raise RuntimeError(f"{stub.name} has no {label}; build with an older grpcio-tools")
-
-
-class Dependencies(MetadataHookInterface):
-    """Requires the versions of grpcio and protobuf that the stubs run with."""
-
-    def update(self, metadata: dict[str, Any]) -> None:
-        """Sets the project's dependencies."""
-        with tempfile.TemporaryDirectory() as scratch:
-            package = stubs(Path(self.root), scratch)
-            grpcio = version_in(package / "v1/participant_pb2_grpc.py", "GRPC_GENERATED_VERSION")
-            protobuf = version_in(package / "v1/participant_pb2.py", "Protobuf Python Version")
-        # Protobuf supports generated code in its own major version and in the next one.
-        too_new = int(protobuf.partition(".")[0]) + 2
-        metadata["dependencies"] = [*OTHER_DEPENDENCIES, f"grpcio>={grpcio}", f"protobuf>={protobuf},<{too_new}"]
+def lower_checks(package: Path) -> None:
+    """Leaves one check for protobuf and one for grpcio, each of which names the cure."""
+    for stub in package.rglob("*_pb2*.py"):
+        text = stub.read_text("utf-8")
+        if stub.name.endswith("_grpc.py"):
+            text, count = re.subn(r"(?<=GRPC_GENERATED_VERSION = ')[\d.]+", OLDEST_GRPCIO, text)
+        else:
+            text = re.sub(r"(?m)^from google.protobuf import runtime_version.*\n", "", text)
+            text, count = re.subn(r"(?m)^_runtime_version.Validate\w+\([^)]*\)\n", "", text)
+        if count != 1:
+            raise RuntimeError(f"{stub.name} has no known check of a version; build with an older grpcio-tools")
+        stub.write_text(text, "utf-8")
+    (package / "v1/__init__.py").write_text(PROTOBUF_CHECK, "utf-8")
 
 
 class AddStubs(BuildHookInterface):  # type: ignore[type-arg]

@@ -11,6 +11,11 @@
   <artifactId>covenant-client</artifactId>
   <description>Runs transactions and sagas on a Covenant coordinator, and reads its events.</description>
 
+  <properties>
+    <!-- Code that is generated and compiled for one protobuf also runs on later ones, but not on earlier ones. -->
+    <oldest-protobuf.version>3.25.0</oldest-protobuf.version>
+  </properties>
+
   <dependencies>
     <dependency>
       <groupId>com.google.protobuf</groupId>
@@ -58,14 +63,46 @@
       </resource>
     </resources>
     <plugins>
+      <!-- The compiler sees the oldest protobuf first. Applications still get the newest, unless they choose another. -->
+      <plugin>
+        <artifactId>maven-dependency-plugin</artifactId>
+        <version>3.8.1</version>
+        <executions>
+          <execution>
+            <phase>initialize</phase>
+            <goals>
+              <goal>copy</goal>
+              <goal>build-classpath</goal>
+            </goals>
+            <configuration>
+              <artifact>com.google.protobuf:protobuf-java:${oldest-protobuf.version}</artifact>
+              <includeScope>compile</includeScope>
+              <outputProperty>compile.path</outputProperty>
+            </configuration>
+          </execution>
+        </executions>
+      </plugin>
+      <plugin>
+        <artifactId>maven-compiler-plugin</artifactId>
+        <executions>
+          <execution>
+            <id>default-compile</id>
+            <configuration>
+              <compilerArgs combine.children="append">
+                <arg>--class-path</arg>
+                <arg>${project.build.directory}/dependency/protobuf-java-${oldest-protobuf.version}.jar${path.separator}${compile.path}</arg>
+              </compilerArgs>
+            </configuration>
+          </execution>
+        </executions>
+      </plugin>
       <plugin>
         <groupId>io.github.ascopes</groupId>
         <artifactId>protobuf-maven-plugin</artifactId>
         <!-- The last release that runs on Maven 3.8. -->
         <version>3.10.3</version>
         <configuration>
-          <!-- Generated code refuses an older runtime, and an application's BOM may choose one. -->
-          <protocVersion>4.33.2</protocVersion>
+          <protocVersion>${oldest-protobuf.version}</protocVersion>
           <sourceDirectories>
             <sourceDirectory>${project.basedir}/../../../proto</sourceDirectory>
           </sourceDirectories>

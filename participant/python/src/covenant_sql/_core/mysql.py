@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import NamedTuple, TypeVar
 
 from .._drivers import Answer, MysqlDriver, as_text, settled
-from ..errors import Conflict, Error, Misuse, SetupError, Unknown, causes_of, marked
+from ..errors import Conflict, Error, Misuse, SetupError, causes_of, marked
 from .branch import Branch, key_in_use
 from .formats import NO_LOG
 from .mysql_timeouts import LOCK_TIMEOUTS, Timeouts

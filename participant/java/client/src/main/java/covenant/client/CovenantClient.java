@@ -46,6 +46,10 @@ public final class CovenantClient implements AutoCloseable {
   /** How much of Execute's timeout is kept to ask for the outcome, if no send was answered. */
   private static final long LAST_LOOK_NANOS = Duration.ofMillis(500).toNanos();
 
+  static {
+    Dependencies.checkBriefly();
+  }
+
   private static final Metadata.Key<String> PRESUMPTION =
       Metadata.Key.of("covenant-presumption", Metadata.ASCII_STRING_MARSHALLER);
   private static final Metadata.Key<String> PROGRAM =
@@ -67,6 +71,16 @@ public final class CovenantClient implements AutoCloseable {
   /** A builder that has the endpoint and the credentials of the environment variables. */
   public static Builder builder() {
     return new Builder(System.getenv());
+  }
+
+  /**
+   * Tries the protobuf, gRPC and Guava of this build, without a coordinator. A program can call it
+   * at its start, as Covenant does for one with two databases.
+   *
+   * @throws IllegalStateException with the cure, if they cannot work
+   */
+  public static void checkDependencies() {
+    Dependencies.check();
   }
 
   /** A client of COVENANT_ENDPOINT, with the credentials of COVENANT_TLS_DIR and its relatives. */

@@ -78,7 +78,7 @@ final class Dialer implements AutoCloseable {
 
   /** Its replacement exists only in Netty 4.2, and applications may choose an older gRPC. */
   @SuppressWarnings("deprecation")
-  private static EventLoopGroup ioThread() {
+  static EventLoopGroup ioThread() {
     return new io.grpc.netty.shaded.io.netty.channel.nio.NioEventLoopGroup(
         1, new DefaultThreadFactory("covenant-io", true));
   }

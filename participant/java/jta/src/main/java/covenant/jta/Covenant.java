@@ -66,6 +66,9 @@ public final class Covenant implements AutoCloseable {
           "the database " + name + " has a data source already; share that one");
     }
     checkFree(name);
+    if (!setup.sources.isEmpty()) {
+      CovenantClient.checkDependencies();
+    }
     CovenantDataSource source = new CovenantDataSource(name, pool, resource, transactions, setup);
     if (resource != null) {
       register(resource);
@@ -99,6 +102,7 @@ public final class Covenant implements AutoCloseable {
   }
 
   private CovenantResource register(CovenantResource resource) {
+    CovenantClient.checkDependencies();
     setup.resources.put(resource.name(), resource);
     resource.recovery.start();
     return resource;
