@@ -44,18 +44,18 @@ func (b *branch) inquire(ctx context.Context, failure *Error) *Error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), inquiryTimeout)
 	defer cancel()
-	inquiry := pgSQL(strings.Replace(pgInquiry, "TICKET", b.ticket, 1))
+	inquiry := strings.Replace(pgInquiry, "TICKET", b.ticket, 1)
 	for {
 		b.giveBack(ctx)
 		if b.borrow(ctx) == nil {
 			session := b.session.(*postgresSession)
 			session.expected = pgIdle
-			switch _, err := session.run(ctx, inquiry); {
-			case err == nil:
+			switch isReplicated, err := session.commit(ctx, inquiry); {
+			case err == nil && isReplicated:
 				return nil
 			case sqlState(err) == pgRolledBack:
 				return unreachable(b.name, errors.New("the connection broke during the commit, which was rolled back"))
-			case session.isServerError(err):
+			case err == nil || session.isServerError(err):
 				return failure
 			}
 			b.isBroken = true

@@ -234,7 +234,7 @@ func (p *postgresSession) commitAlone(ctx context.Context) *Error {
 			return err
 		}
 	}
-	isReplicated, err := p.commit(ctx)
+	isReplicated, err := p.commit(ctx, "COMMIT")
 	if p.expected = pgIdle; err != nil && !p.isServerError(err) {
 		p.isBroken = true
 		return commitUnconfirmed(p.name, err)

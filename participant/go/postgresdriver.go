@@ -182,11 +182,11 @@ func (p *postgresSession) send(ctx context.Context, conn *pgx.Conn, statements [
 	return conn.PgConn().ExecBatch(ctx, &batch).ReadAll()
 }
 
-// commit sends COMMIT. With pgx it reads the answer itself, because only a notice says that the wait for a standby was cancelled.
-func (p *postgresSession) commit(ctx context.Context) (isReplicated bool, err error) {
+// commit sends a statement that commits. With pgx it reads the answer itself, because only a notice says that the wait for a standby was cancelled.
+func (p *postgresSession) commit(ctx context.Context, statement string) (isReplicated bool, err error) {
 	isReplicated = true
 	err = p.withPgx(func(conn *pgconn.PgConn) (refusal error) {
-		conn.Frontend().SendQuery(&pgproto3.Query{String: "COMMIT"})
+		conn.Frontend().SendQuery(&pgproto3.Query{String: statement})
 		if err := conn.Frontend().Flush(); err != nil {
 			return err
 		}
@@ -200,7 +200,7 @@ func (p *postgresSession) commit(ctx context.Context) (isReplicated bool, err er
 				isReplicated = isReplicated && message.Routine != "SyncRepWaitForLSN"
 			case *pgproto3.CommandComplete:
 				// After a failed statement, the server rolls back without an error.
-				if string(message.CommandTag) != "COMMIT" {
+				if string(message.CommandTag) == "ROLLBACK" {
 					refusal = &pgconn.PgError{Severity: "ERROR", SeverityUnlocalized: "ERROR", Code: pgInFailedTransaction, Message: "COMMIT has rolled back"}
 				}
 			case *pgproto3.ErrorResponse:
@@ -211,7 +211,7 @@ func (p *postgresSession) commit(ctx context.Context) (isReplicated bool, err er
 		}
 	})
 	if err == errNotPgx {
-		_, err = runInTurn(ctx, p.lease.sql, []pgStatement{pgSQL("COMMIT")})
+		_, err = runInTurn(ctx, p.lease.sql, []pgStatement{pgSQL(statement)})
 	}
 	return isReplicated, err
 }

@@ -8,6 +8,7 @@ use covenant_agent::xa;
 use covenant_codec::{
     MAX_EXECUTE_BYTES, MAX_OPERATION_BYTES, MAX_REASON_DETAIL_BYTES, fingerprint, ids, trace, words,
 };
+use covenant_losses::Losses;
 use covenant_proto::v1;
 use covenant_rules::coordinator::{BranchView, Execute, State, View};
 use covenant_rules::{
@@ -209,6 +210,26 @@ pub(super) fn looked_up(reported: &Reported, created: Option<UnixMillis>) -> v1:
     {
         shown.set_outcome(v1::Outcome::Unknown);
         shown.detail = xa::MAY_HAVE_COMMITTED_ALONE.to_owned();
+    }
+    shown
+}
+
+/// As [`looked_up`]. A database that has lost its part is not shown as committed until that is settled.
+pub(super) fn with_losses(
+    reported: &Reported,
+    created: Option<UnixMillis>,
+    losses: &Losses,
+) -> v1::Transaction {
+    let mut shown = looked_up(reported, created);
+    for loss in losses.open_of(reported.view.transaction_id.as_str()) {
+        let is_lost = |one: &&mut v1::BranchStatus| {
+            one.participant == loss.database && one.state() == v1::BranchState::Committed
+        };
+        shown
+            .branches
+            .iter_mut()
+            .filter(is_lost)
+            .for_each(|one| one.set_state(v1::BranchState::Unknown));
     }
     shown
 }

@@ -55,6 +55,8 @@ pub(crate) struct State {
     questions: Vec<HistoryQuestion>,
     low_water_mark: Option<Floor>,
     position: u64,
+    /// A frame is due even without a message.
+    is_announcing: bool,
     /// The status with which the coordinator ended the session. Queued messages are not sent any more.
     end: Option<Status>,
     /// The end was delivered, or the connection is gone.
@@ -74,6 +76,13 @@ impl SendQueue {
     pub(crate) fn new(max_bytes: usize) -> Self {
         let queue = FrameQueue::default();
         Self { queue, max_bytes }
+    }
+
+    /// Sends the low-water mark and the position, which otherwise wait for a message.
+    pub(crate) fn announce(&self) {
+        let mut state = self.queue.lock();
+        state.is_announcing = true;
+        state.wake();
     }
 
     /// Queues messages, with the low-water mark and position that apply after them. On an error the caller must end
@@ -168,7 +177,7 @@ impl Source for State {
             self.handed_over += metered::frame_bytes(frame.encoded_len());
             return Poll::Ready(Some(Ok(frame)));
         }
-        if self.messages.is_empty() && self.welcome.is_none() {
+        if !std::mem::take(&mut self.is_announcing) && self.messages.is_empty() && self.welcome.is_none() {
             return Poll::Pending;
         }
         let sizes = self.messages.iter().map(|(_, size)| *size);

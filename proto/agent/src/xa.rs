@@ -454,4 +454,27 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn only_an_id_that_ends_in_a_likely_time_may_be_a_librarys() {
+        const DAY: u64 = 86_400_000;
+        let now = 1_800_000_000_000;
+        let id = |at: u64| format!("{:020x}{at:012x}", 7);
+        for (at, created, expected) in [
+            (now, None, true),
+            (now - 30 * DAY, None, true),
+            (now + DAY, None, true),
+            (now + DAY + 1, None, false),
+            (now - 100 * DAY, None, false),
+            (now - DAY, Some(now), true),
+            (now - DAY - 1, Some(now), false),
+        ] {
+            assert_eq!(
+                may_be_of_library(&id(at), created, now),
+                expected,
+                "{at} {created:?}"
+            );
+        }
+        assert!(!may_be_of_library("order-17", None, now));
+    }
 }

@@ -42,7 +42,7 @@ pub use follow::addresses;
 pub use gate::{Gate, Holder, Overview};
 pub use guarded::Guarded;
 pub use identity::{Certificate, Identity, Peer, Role};
-pub use secret::Secret;
+pub use secret::{Secret, may_be_the_secret};
 pub use visitor::Visitor;
 
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -38,11 +38,11 @@ impl<T> Secret<T> {
         parse: impl Fn(&str) -> Result<T, String> + Send + Sync + 'static,
     ) -> Result<Self, String> {
         let bad = |why| format!("{}: {why}", path.display());
-        // People paste the secret itself in the place of its file.
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if !path.exists() && looks_random(&name) {
+        if may_be_the_secret(path) {
+            let directory = path.parent().filter(|directory| directory.is_dir());
             return Err(format!(
-                "{name:.4}...: there is no such file; give the path of a file with the secret, not the secret itself"
+                "{}: there is no such file; give the path of a file with the secret, not the secret itself",
+                directory.unwrap_or(Path::new("")).join("***").display()
             ));
         }
         let text = read(path).map_err(bad)?;
@@ -88,6 +88,19 @@ impl Secret<String> {
             Ok(text.lines().next().unwrap_or_default().to_owned())
         })
     }
+}
+
+/// Whether a path must not be shown, because people paste the secret itself in the place of its file.
+#[must_use]
+pub fn may_be_the_secret(path: &Path) -> bool {
+    const OF_FILES: [&str; 7] = ["key", "pass", "password", "properties", "secret", "token", "txt"];
+    let is_of_file = path
+        .extension()
+        .is_some_and(|end| OF_FILES.iter().any(|known| end == *known));
+    // A typed secret may have been put behind a directory, but then that one exists.
+    let lacks_directory = path.is_absolute() && !path.parent().is_some_and(Path::is_dir);
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    !path.exists() && (looks_random(&name) || !(is_of_file || lacks_directory))
 }
 
 /// Whether a name has a longer run of letters and digits than words have, with a digit or a capital in it.

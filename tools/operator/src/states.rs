@@ -16,7 +16,7 @@ transaction | COMMITTED | good | It is committed, and that is final.
 transaction | ABORTING | busy | The decision to abort is being written to disk.
 transaction | ABORTED | plain | It is aborted, and that is final. To try again, use a new id.
 transaction | abort decided, not confirmed | warn | It will never commit, but a participant may still hold what it reserved.
-transaction | UNKNOWN | warn | It may or may not have committed. Ask again, and never repeat it under another id.
+transaction | UNKNOWN | warn | It may or may not have committed. Ask again, and never repeat it under another id. If it wrote to only one database, only that database can tell.
 transaction | NOT_FOUND | plain | The coordinator has no record of this id. The transaction never arrived, is still on its way, or is older than the retention period. One with its own SQL arrives only at its commit.
 transaction | EXPIRED | warn | It is older than the retention period, so its outcome is no longer kept. Look for its id in the ledgers' entries.
 branch | UNKNOWN | warn | Nothing is known of this branch, or its state was lost.

@@ -241,8 +241,11 @@ impl Member {
         let mut problems = lock(&self.problems);
         match error {
             Some(error) => {
-                if problems.values().all(|(code, _)| *code != error.code()) {
-                    tracing::error!(code = error.code(), "{error}");
+                match error {
+                    _ if problems.values().any(|(code, _)| *code == error.code()) => {}
+                    // Every member of a new cluster waits for its log for a moment.
+                    Error::NoLog(_) => tracing::warn!(code = error.code(), "{error}"),
+                    _ => tracing::error!(code = error.code(), "{error}"),
                 }
                 problems.insert(task, (error.code(), error.to_string()));
             }

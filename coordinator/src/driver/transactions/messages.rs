@@ -205,6 +205,20 @@ impl Driver {
             .push(&mut session.sends, low_water_mark, position)
     }
 
+    /// Lets the agents store the log's position, also those of idle databases. It shows that a copy has a settlement.
+    pub(crate) fn tell_agents_the_position(&mut self) {
+        let sessions = self.sessions.open.iter();
+        let agents = sessions.filter(|(_, one)| self.databases.agents.report(&one.name).is_some());
+        for id in Vec::from_iter(agents.map(|(id, _)| *id)) {
+            // A queue that overflows ends its session at the next message.
+            if self.release_sends(id).is_ok()
+                && let Some(session) = self.sessions.open.get(&id)
+            {
+                session.send_queue.announce();
+            }
+        }
+    }
+
     /// Ends the process once the session's messages have left through its socket.
     pub(in crate::driver) async fn crash_when_sent(&mut self, id: SessionId, point: CrashPoint) {
         if self.release_sends(id).is_ok()

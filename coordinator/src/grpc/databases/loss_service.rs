@@ -164,6 +164,9 @@ async fn settle(
                 Step::Write(records) => write(driver, records, how, &by)?,
                 _ => Vec::new(),
             };
+            if matches!(step, Step::Wait) {
+                driver.tell_agents_the_position();
+            }
             Ok((command, step, forgetting, driver.losses_durable()))
         };
         let (next, step, forgetting, durable) = handle.call(advance).await?;

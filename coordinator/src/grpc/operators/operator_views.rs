@@ -268,7 +268,7 @@ pub(super) fn describe(
     Ok(v1::DescribeTransactionResponse {
         paused_by: text(paused.map(|by| &by.who)),
         paused_why: text(paused.map(|by| &by.why)),
-        transaction: Some(convert::looked_up(&reported, None)),
+        transaction: Some(convert::with_losses(&reported, None, driver.facts().losses)),
         etag: etag::of_transaction(view),
         deadline: timeline
             .next

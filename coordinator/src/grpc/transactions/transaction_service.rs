@@ -32,8 +32,14 @@ pub(crate) struct TransactionApi {
 impl TransactionApi {
     async fn get(&self, id: &str, created: Option<Timestamp>) -> Result<Transaction, Status> {
         let (id, created) = (convert::transaction_id(id)?, convert::created(created)?);
-        let found = self.handle.call(move |driver| driver.get(id, created)).await?;
-        Ok(convert::looked_up(&found, created))
+        let get = move |driver: &mut Driver| {
+            Ok(convert::with_losses(
+                &driver.get(id, created)?,
+                created,
+                driver.facts().losses,
+            ))
+        };
+        self.handle.call(get).await
     }
 }
 

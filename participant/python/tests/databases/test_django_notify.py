@@ -94,3 +94,18 @@ def test_test_mode_hears_the_other_drivers():
             tx.session("orders").execute(text(QUEUE))
             tx.emit("Queued", {})
     engine.dispose()
+
+
+def test_the_only_writer_asks_about_a_commit_that_got_no_answer():
+    hang_up = "BEGIN PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(10); RETURN NULL; END"
+    with pytest.raises((DatabaseError, Aborted), match="which was rolled back"), transaction.atomic():
+        connections["second"].cursor().execute("SELECT 1")
+        cursor = connections["default"].cursor()
+        cursor.execute(f"CREATE FUNCTION hang_up() RETURNS trigger LANGUAGE plpgsql AS '{hang_up}'")
+        cursor.execute("CREATE TABLE fatal (n int)")
+        cursor.execute(
+            "CREATE CONSTRAINT TRIGGER last AFTER INSERT ON fatal INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION hang_up()"
+        )
+        cursor.execute("INSERT INTO fatal VALUES (1)")
+    with transaction.atomic():
+        assert connections["default"].cursor().execute("SELECT to_regclass('fatal')").fetchone() == (None,)

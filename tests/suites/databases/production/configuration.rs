@@ -43,6 +43,15 @@ async fn finds(check: Cmd, subject: &str, text: &str) -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_correct_first_start_logs_no_error() -> Result<()> {
+    let ((directory, _shop), etcd) = (configured().await?, Etcd::start(1, "").await?);
+    let (first, _) = start(with_file(&directory, &format!("serve --log {}", etcd.url()))).await?;
+    let log = first.stderr().join("\n");
+    ensure!(log.contains("\"INFO\"") && !log.contains("\"ERROR\""), "{log}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_log_is_created_only_if_every_database_says_that_it_knows_none() -> Result<()> {
     let (directory, shop) = configured().await?;
     let (run, has) = (

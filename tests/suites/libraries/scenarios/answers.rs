@@ -263,6 +263,20 @@ pub(super) async fn the_only_writers_database_tells_its_outcome(stage: &mut Stag
     drop(stuck);
     shop.expect_in(ORDERS, "replicated");
 
+    // Rust's driver does not show that somebody has cancelled this wait.
+    if !matches!(stage.language, Language::Rust) {
+        let (mut running, _stuck) = way.hold(Break::After, &service, &script("cancelled")).await?;
+        super::single::wait_for_an_absent_standby(&orders).await?;
+        way.reset();
+        running.reaches(eventually(waits)).await?;
+        orders
+            .run(&waiting.replace("count(*)", "pg_cancel_backend(pid)"))
+            .await?;
+        running.fails_with("CONNECTION_LOST").await?;
+        super::single::name_standbys(&orders, "").await?;
+        shop.expect_in(ORDERS, "cancelled");
+    }
+
     // After a crash, or on another server, the transaction's number may be that of another transaction.
     for (label, is_crash) in [("crashed", true), ("restarted", false)] {
         let (running, stuck) = way.hold(Break::Before, &service, &script(label)).await?;

@@ -92,6 +92,11 @@ pub(super) async fn the_retry_of_a_half_done_key_is_told_so(stage: &mut Stage) -
     databases.exits(0, &settle).await?;
     stage.first.run(&script).fails_with("ALREADY_DONE").await?;
     stage.shop.expect_in(ORDERS, "half done");
+    let databases = &mut stage.shop.databases;
+    databases.coordinator.kill()?;
+    databases.coordinator.restart().await?;
+    databases.wait_joined().await?;
+    databases.shows(0, "status", "needs=[]").await?;
     stage.shop.settles().await
 }
 

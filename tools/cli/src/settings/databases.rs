@@ -48,6 +48,7 @@ impl Address {
         if let Some(url) = self.url.as_mut().filter(|url| !url.contains("://")) {
             secrets::MASK.clone_into(url);
         }
+        self.password_file.iter_mut().for_each(super::mask_if_typed);
     }
 
     /// What is unusual about its password's file. A server would only say that the login is wrong.

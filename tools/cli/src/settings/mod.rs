@@ -206,10 +206,20 @@ impl Settings {
         settings.read_file(path).map(|()| settings)
     }
 
-    /// Names the variables that are ignored.
+    /// What was given, and has no effect.
+    fn warnings(&self) -> Vec<String> {
+        let ignored =
+            |variable| format!("the variable {variable} names no configuration key, and is ignored");
+        let literal = |(key, value): (String, Value)| {
+            let why = format!("only {HOST} in the configuration file stands for the host's name");
+            has_literal_host(value.as_str()?).then(|| format!("{key} is used with its braces, because {why}"))
+        };
+        let literals = self.values().unwrap_or_default().into_iter().filter_map(literal);
+        self.ignored.iter().map(ignored).chain(literals).collect()
+    }
+
     fn warn(&self) {
-        for variable in &self.ignored {
-            let warning = format!("the variable {variable} names no configuration key, and is ignored");
+        for warning in self.warnings() {
             // A server's log may be JSON, so nothing else may write to its stderr.
             match tracing::dispatcher::has_been_set() {
                 true => tracing::warn!("{warning}"),
@@ -247,6 +257,7 @@ impl Settings {
     /// Masks the secrets in all values, so that they can be shown.
     pub(crate) fn mask(&mut self) -> Result<(), Failure> {
         self.process.databases.values_mut().for_each(Address::mask);
+        mask_if_typed(&mut self.config.etcd.password_file);
         self.change_texts(&secrets::mask)
     }
 
@@ -389,6 +400,21 @@ impl Settings {
         self.origins.insert(key.to_owned(), origin);
         Ok(())
     }
+}
+
+/// Masks a password that was typed in the place of its file. A whole path may be that of another machine.
+fn mask_if_typed(path: &mut String) {
+    let given = Path::new(path);
+    if !["", "off"].contains(&path.as_str()) && given.is_relative() && covenant_net::may_be_the_secret(given)
+    {
+        secrets::MASK.clone_into(path);
+    }
+}
+
+/// Whether a text has a word in braces that was probably meant to become the host's name.
+fn has_literal_host(text: &str) -> bool {
+    let mut words = text.split('{').skip(1).filter_map(|rest| rest.split_once('}'));
+    words.any(|(word, _)| word.to_lowercase().contains("host"))
 }
 
 /// The key under which the origin of this one is kept.

@@ -184,3 +184,40 @@ fn a_wrong_key_of_the_process_is_explained_and_shows_no_password() {
         );
     }
 }
+
+#[test]
+fn a_placeholder_that_stays_literal_gets_a_warning() {
+    let warnings = |file: &str, variables| load(file.as_bytes(), variables).unwrap().warnings();
+    assert_eq!(warnings("name = '{host}'", ""), [""; 0]);
+    for (file, variables) in [
+        ("data_dir = '/var/{hostname}'", ""),
+        ("data_dir = '/var/${HOSTNAME}'", ""),
+        ("", "COVENANT_DATA_DIR=/var/{host}"),
+    ] {
+        let said = warnings(file, variables).concat();
+        assert!(
+            said.starts_with("data_dir is used with its braces, because only {host}"),
+            "{said}"
+        );
+    }
+}
+
+#[test]
+fn a_password_in_the_place_of_its_file_is_never_shown() {
+    for password in ["hunter2", "open.sesame", "ab/cd+ef"] {
+        for url in ["postgres://shop@db/orders", "mysql://shop@db/stock"] {
+            let file = format!(
+                "etcd.password_file = '{password}'\ndatabases.a = {{ url = '{url}', password_file = '{password}' }}"
+            );
+            let mut settings = load(file.as_bytes(), "").unwrap();
+            let refusal = settings.process.databases["a"].open("a").err().unwrap().message;
+            assert!(refusal.contains("not the secret itself"), "{refusal}");
+            settings.mask().unwrap();
+            let shown = refusal + &settings.to_toml().unwrap();
+            assert!(
+                !shown.contains(&password[..4]) && !shown.contains(&password[3..]),
+                "{shown}"
+            );
+        }
+    }
+}

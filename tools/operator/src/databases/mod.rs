@@ -199,11 +199,14 @@ impl OfTransaction {
         }
         // Only a lookup by id has the operations of a committed transaction.
         if view.outcome() == Outcome::Committed {
-            view = operators
-                .find(vec![id.to_owned()], READ_TIMEOUT)
-                .await?
-                .pop()
-                .unwrap_or(view);
+            let found = operators.find(vec![id.to_owned()], READ_TIMEOUT).await?;
+            for (branch, whole) in view
+                .branches
+                .iter_mut()
+                .zip(found.into_iter().flat_map(|one| one.branches))
+            {
+                branch.operation = whole.operation;
+            }
         }
         let mut reported = reported(client, id).await?;
         reported.retain(|one| is_finding(one) || !is_acknowledged(one, &view));

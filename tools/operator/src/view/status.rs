@@ -240,6 +240,10 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
         ("DATABASE_UNAVAILABLE", _, name) if need.detail.starts_with("a replica ") => {
             format!("covenant in-doubt {}{endpoint}", option("--participant", name))
         }
+        // The server is sound, so a check of it finds nothing.
+        ("DATABASE_UNAVAILABLE", ..) if AFTER_A_RESTORE.iter().any(|words| need.detail.contains(words)) => {
+            "covenant explain COMMITS_LOST".to_owned()
+        }
         ("DATABASE_UNAVAILABLE", ..) => "covenant database check URL".to_owned(),
         (
             "IN_DOUBT_TOO_LONG"
@@ -262,6 +266,15 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
         (_, id, _) => format!("covenant tx show{endpoint} -- {}", quoted(id)),
     }
 }
+
+/// What an agent says of a database that was restored, or is another copy.
+const AFTER_A_RESTORE: [&str; 5] = [
+    "STATE_ROLLED_BACK",
+    "LINEAGE_CHANGED",
+    "OTHER_SITE",
+    "lacks the agent's tables",
+    "tables were replaced",
+];
 
 #[cfg(test)]
 mod tests {

@@ -52,18 +52,33 @@ async def inquire(io: Waiter, branch: Branch, source: Source | None, unknown: Un
 
 async def _has_committed(branch: Branch, source: Source) -> bool | None:
     io, until = ASYNCIO if branch.is_async else BLOCKING, time.monotonic() + INQUIRY_S
+    branch.cut()
+    await branch.give_back()
     while time.monotonic() < until:
-        branch.cut()
-        await branch.give_back()
         try:
             branch.replace_lease(await source.borrow_another(io, GRACE_S))
-            assert isinstance(branch.driver, PostgresDriver)
-            await branch.driver.run_outside(_INQUIRY.replace("TICKET", branch.ticket))
+            return await _ask(branch)
         except Exception as error:
             log.debug("asking %s about a commit: %s", branch.name, error)
-            if isinstance(branch.driver, PostgresDriver) and branch.lease and branch.driver.is_refusal(error):
-                return False if branch.driver.report(error).state == _ROLLED_BACK else None
-            await io.sleep(_PAUSE_S)
-        else:
-            return True
+            branch.cut()
+        finally:
+            # The connection may have come after the transaction has cleaned up.
+            await branch.give_back()
+        await io.sleep(_PAUSE_S)
     return None
+
+
+async def _ask(branch: Branch) -> bool | None:
+    driver, notices = branch.driver, list[str]()
+    assert isinstance(driver, PostgresDriver)
+    stop_hearing = driver.hear_notices(notices.append)
+    try:
+        await driver.run_outside(_INQUIRY.replace("TICKET", branch.ticket))
+    except driver.errors as error:
+        if not driver.is_refusal(error):
+            raise
+        return False if driver.report(error).state == _ROLLED_BACK else None
+    finally:
+        stop_hearing()
+    # A wait for a standby that was cancelled ends with only a warning.
+    return None if any("synchronous replication" in notice for notice in notices) else True

@@ -62,8 +62,8 @@ public interface ConnectionHook {
     return false;
   }
 
-  /** Whether such a manager runs its transaction on a connection of another manager. */
-  default boolean isTaken(Predicate<Connection> isIt) {
+  /** Whether a call is for such a manager's transaction, on a connection of another manager. */
+  default boolean isTaken(Predicate<Connection> isIt, boolean makesStatement) {
     return false;
   }
 

@@ -66,7 +66,7 @@ public final class Covenant implements AutoCloseable {
           "the database " + name + " has a data source already; share that one");
     }
     checkFree(name);
-    if (!setup.sources.isEmpty()) {
+    if (!setup.sources.isEmpty() && !isInTestMode()) {
       CovenantClient.checkDependencies();
     }
     CovenantDataSource source = new CovenantDataSource(name, pool, resource, transactions, setup);
@@ -102,7 +102,9 @@ public final class Covenant implements AutoCloseable {
   }
 
   private CovenantResource register(CovenantResource resource) {
-    CovenantClient.checkDependencies();
+    if (!isInTestMode()) {
+      CovenantClient.checkDependencies();
+    }
     setup.resources.put(resource.name(), resource);
     resource.recovery.start();
     return resource;

@@ -169,7 +169,7 @@ final class GuardedCall {
   private AbortedException refuse(String what) {
     String why =
         "the application called %s on %s inside a transaction; remove that call, because the"
-            + " transaction manager ends all branches together";
+            + " transaction manager ends all branches together. If a library has made a manager of its own, give it the application's";
     return branch.state.fail("ENDED_BY_APPLICATION", why.formatted(what, branch.name));
   }
 

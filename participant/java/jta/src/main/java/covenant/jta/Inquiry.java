@@ -5,6 +5,7 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.Statement;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.LockSupport;
 
@@ -88,8 +89,12 @@ final class Inquiry {
         connection.rollback();
         connection.setAutoCommit(true);
       }
-      Branch.run(connection, SQL.replace("TICKET", ticket));
-      return Answer.COMMITTED;
+      try (Statement statement = lease.direct().createStatement()) {
+        statement.execute(SQL.replace("TICKET", ticket));
+        return PostgresBranch.cancelledWaits(statement.getWarnings()) == 0
+            ? Answer.COMMITTED
+            : Answer.UNKNOWN;
+      }
     } catch (SQLException e) {
       if (!PostgresBranch.isRefusal(e)) {
         throw e;

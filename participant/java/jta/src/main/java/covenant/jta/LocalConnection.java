@@ -56,6 +56,7 @@ final class LocalConnection implements InvocationHandler {
   /** What stands in for this one while another manager has taken it. */
   private LocalConnection lent;
 
+  private boolean isLentBusy;
   private boolean hasLeft;
 
   private LocalConnection(CovenantDataSource source, ConnectionHook hook) {
@@ -125,10 +126,19 @@ final class LocalConnection implements InvocationHandler {
     }
     // Before its first statement, a lazy proxy may be setting it up, and could not be asked.
     boolean isInUse = owner != Owner.APPLICATION || lent != null || WORK.contains(name);
-    if (current != null && isInUse && hook.isTaken(this::isBehind)) {
+    boolean makesStatement = WORK.contains(name) && !name.equals("setSavepoint");
+    // Another session would lack a schema that a statement has chosen.
+    if (current != null
+        && isInUse
+        && !seat.hasSchemaBySql
+        && hook.isTaken(this::isBehind, makesStatement)) {
+      boolean ends = name.equals("commit") || (name.equals("rollback") && arguments == null);
+      isLentBusy = !ends && (isLentBusy || WORK.contains(name));
       return lent(current).invoke(null, method, arguments);
     }
-    closeLent();
+    if (!isLentBusy) {
+      closeLent();
+    }
     if (name.equals("commit") || (name.equals("rollback") && arguments == null)) {
       // A listener of the mapper may run a transaction of its own after the commit.
       boolean mayHaveJoined =
@@ -163,6 +173,8 @@ final class LocalConnection implements InvocationHandler {
   private LocalConnection lent(CovenantTransaction current) throws SQLException {
     if (lent == null) {
       LocalConnection other = new LocalConnection(source, hook);
+      other.settings.putAll(settings);
+      other.settings.keySet().removeAll(MODES);
       other.leave(current);
       lent = other;
       other.proxy.setAutoCommit(false);

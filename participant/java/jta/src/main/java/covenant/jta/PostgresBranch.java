@@ -260,11 +260,11 @@ final class PostgresBranch extends Branch {
       // After a failed statement, COMMIT would roll back without an error.
       run("SELECT 1");
     }
-    int before = cancelledWaits();
+    int before = cancelledWaits(connection().getWarnings());
     boolean isReplicated;
     try {
       connection().commit();
-      isReplicated = cancelledWaits() == before;
+      isReplicated = cancelledWaits(connection().getWarnings()) == before;
     } catch (SQLException e) {
       if (lease.isOver() || connection().isClosed() || !isRefusal(e)) {
         throw unconfirmed(e);
@@ -280,9 +280,9 @@ final class PostgresBranch extends Branch {
     }
   }
 
-  private int cancelledWaits() throws SQLException {
+  static int cancelledWaits(SQLWarning first) {
     int count = 0;
-    for (SQLWarning one = connection().getWarnings(); one != null; one = one.getNextWarning()) {
+    for (SQLWarning one = first; one != null; one = one.getNextWarning()) {
       count += String.valueOf(one.getMessage()).contains("synchronous replication") ? 1 : 0;
     }
     return count;

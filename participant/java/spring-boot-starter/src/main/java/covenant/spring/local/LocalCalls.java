@@ -97,8 +97,8 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
   }
 
   @Override
-  public boolean isTaken(Predicate<Connection> isIt) {
-    return OtherManagers.haveTaken(isIt);
+  public boolean isTaken(Predicate<Connection> isIt, boolean makesStatement) {
+    return OtherManagers.haveTaken(isIt, makesStatement);
   }
 
   @Override

@@ -41,7 +41,9 @@ final class OtherManagers {
       return null;
     }
     for (Part part : Part.list()) {
-      if (part.holder == held) {
+      boolean bindsNoConnection =
+          part.holder == null && part.isBound() && part.manager.resource() == manager.resource();
+      if (part.holder == held || bindsNoConnection) {
         return null;
       }
     }
@@ -63,10 +65,12 @@ final class OtherManagers {
    * A JDBC manager does not see a JPA transaction, and begins its own on the connection that it
    * finds. It marks that connection first.
    */
-  static boolean haveTaken(Predicate<Connection> isIt) {
+  static boolean haveTaken(Predicate<Connection> isIt, boolean makesStatement) {
     for (Part part : Part.list()) {
       if (part.holder instanceof ConnectionHolder holder
           && holder.isSynchronizedWithTransaction()
+          // The EntityManager does not ask the holder, and its statements stay in its transaction.
+          && (holder.isOpen() || !makesStatement)
           && part.manager.hasEntities()
           && LocalCalls.holds(holder, isIt)) {
         return true;

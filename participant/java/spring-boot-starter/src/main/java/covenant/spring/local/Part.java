@@ -4,6 +4,7 @@ import covenant.jta.ConnectionHook.Owner;
 import covenant.jta.CovenantTransaction;
 import covenant.spring.core.BoundEntities;
 import covenant.spring.core.OwnManager;
+import covenant.spring.core.RawPools;
 import jakarta.transaction.Status;
 import java.sql.SQLException;
 import java.util.ArrayDeque;
@@ -109,7 +110,10 @@ final class Part {
   boolean isOffThread() {
     return isBound()
         && holder != null
-        && TransactionSynchronizationManager.getResource(manager.source()) != holder;
+        && TransactionSynchronizationManager.getResource(manager.source()) != holder
+        // An application that only unbinds the connection leaves Spring's callbacks on the thread.
+        && !(TransactionSynchronizationManager.isSynchronizationActive()
+            && TransactionSynchronizationManager.getSynchronizations().contains(RawPools.WATCH));
   }
 
   /** Lets the manager open its sessions. */
