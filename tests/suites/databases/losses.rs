@@ -63,6 +63,27 @@ async fn is_refused(databases: &Databases) -> Result<()> {
     eventually(has).await
 }
 
+/// `status` names the right next step, and `tx show` does not call the lost branch committed.
+async fn is_shown_truly(databases: &Databases, lost: &Manual) -> Result<()> {
+    let points_to_the_runbook = async || {
+        let status = databases.json(1, "status").await?;
+        let next = status
+            .row("needs", "code=DATABASE_UNAVAILABLE")?
+            .text("next")?
+            .replace("covenant ", "");
+        covenant(next)
+            .exits(0)
+            .await?
+            .prints(&["runbook.md#restore-a-database"])
+    };
+    eventually(points_to_the_runbook).await?;
+    let shown = databases.json(0, &format!("tx show {}", lost.id)).await?;
+    shown.row("branches", "participant=orders state=UNKNOWN")?;
+    shown.row("database_branches", "database=orders state=UNKNOWN")?;
+    shown.row("database_branches", "database=stock state=COMMITTED")?;
+    Ok(())
+}
+
 /// Commits these and then item 9. The dump has the newest commit and lacks these, because they wait for a vote.
 async fn dump_with_a_gap(databases: &Databases, slow: [&Manual; 2]) -> Result<Dump> {
     let mut newest = databases.begin(LONG)?;
@@ -127,22 +148,7 @@ async fn a15_what_a_dump_lacks_is_listed_and_its_keys_are_refused_until_it_is_se
     dump.restore(&databases.orders).await?;
     is_refused(&databases).await?;
     lists(&databases, &[&two, &three]).await?;
-    let points_to_the_runbook = async || {
-        let status = databases.json(1, "status").await?;
-        let next = status
-            .row("needs", "code=DATABASE_UNAVAILABLE")?
-            .text("next")?
-            .replace("covenant ", "");
-        covenant(next)
-            .exits(0)
-            .await?
-            .prints(&["runbook.md#restore-a-database"])
-    };
-    eventually(points_to_the_runbook).await?;
-    let shown = databases.json(0, &format!("tx show {}", two.id)).await?;
-    shown.row("branches", "participant=orders state=UNKNOWN")?;
-    shown.row("database_branches", "database=orders state=UNKNOWN")?;
-    shown.row("database_branches", "database=stock state=COMMITTED")?;
+    is_shown_truly(&databases, &two).await?;
     let settle = |id: &str, how| format!("reconcile settle {id} --{how} --reason corrected --yes");
     let early = databases.exits(6, &settle(&two.id, "completed")).await?;
     early.says(&["participant retire orders"])?;
