@@ -220,36 +220,39 @@ pub(super) async fn a_commit_alone_is_never_denied(stage: &mut Stage) -> Result<
     stage.shop.settles().await
 }
 
+fn only_writer(label: &str) -> Script {
+    Script::default()
+        .sql(STOCK, "SELECT n FROM hot")
+        .insert(ORDERS, label)
+}
+
 /// Only PostgreSQL tells that a branch has not written, so these servers are not the stage's.
 pub(super) async fn the_only_writers_database_tells_its_outcome(stage: &mut Stage) -> Result<()> {
     let servers = tokio::try_join!(Database::postgres(ORDERS, &[]), Database::postgres(STOCK, &[]))?;
     let mut shop = Shop::on(Setup::default().start_on(servers.0, servers.1).await?).await?;
     let (service, [way, _to_stock]) = service_behind(stage.language, &shop).await?;
     let orders = shop.databases.orders.clone();
-    let script = |label| {
-        Script::default()
-            .sql(STOCK, "SELECT n FROM hot")
-            .insert(ORDERS, label)
-    };
 
-    let (running, _stuck) = way.hold(Break::After, &service, &script("after")).await?;
+    let (running, _stuck) = way.hold(Break::After, &service, &only_writer("after")).await?;
     way.reset();
     let answer = running.is("committed").await?;
     answer.has("runs=1")?;
     shop.expect_in(ORDERS, "after");
     is_not_denied(&shop, &answer).await?;
 
-    let (running, stuck) = way.hold(Break::Before, &service, &script("before")).await?;
+    let (running, stuck) = way.hold(Break::Before, &service, &only_writer("before")).await?;
     way.reset();
     running.fails_with("DATABASE_UNREACHABLE").await?;
     // The answer stays true although the COMMIT still arrives.
     let _ = stuck.send(());
-    repeat(&service, &script("before")).await?;
+    repeat(&service, &only_writer("before")).await?;
     shop.expect_in(ORDERS, "before");
     shop.settles().await?;
 
     // The commit is visible, but is no success before the standby has it.
-    let (mut running, stuck) = way.hold(Break::After, &service, &script("replicated")).await?;
+    let (mut running, stuck) = way
+        .hold(Break::After, &service, &only_writer("replicated"))
+        .await?;
     super::single::wait_for_an_absent_standby(&orders).await?;
     way.reset();
     let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE 'DO %'";
@@ -265,7 +268,9 @@ pub(super) async fn the_only_writers_database_tells_its_outcome(stage: &mut Stag
 
     // Rust's driver does not show that somebody has cancelled this wait.
     if !matches!(stage.language, Language::Rust) {
-        let (mut running, _stuck) = way.hold(Break::After, &service, &script("cancelled")).await?;
+        let (mut running, _stuck) = way
+            .hold(Break::After, &service, &only_writer("cancelled"))
+            .await?;
         super::single::wait_for_an_absent_standby(&orders).await?;
         way.reset();
         running.reaches(eventually(waits)).await?;
@@ -277,14 +282,19 @@ pub(super) async fn the_only_writers_database_tells_its_outcome(stage: &mut Stag
         shop.expect_in(ORDERS, "cancelled");
     }
 
-    // After a crash, or on another server, the transaction's number may be that of another transaction.
+    a_restarted_server_cannot_tell(&orders, &way, &service).await?;
+    shop.settles().await
+}
+
+/// After a crash, or on another server, the transaction's number may be that of another transaction.
+async fn a_restarted_server_cannot_tell(orders: &Database, way: &Way, service: &Service) -> Result<()> {
     for (label, is_crash) in [("crashed", true), ("restarted", false)] {
-        let (running, stuck) = way.hold(Break::Before, &service, &script(label)).await?;
+        let (running, stuck) = way.hold(Break::Before, service, &only_writer(label)).await?;
         way.near.cut(Cut::HoldDown);
         if is_crash {
             let writer = "SELECT pid FROM pg_locks WHERE relation = 'effect'::regclass";
             let pid = orders.number(writer).await?;
-            program(&format!("kill -KILL {pid}")).exits(0).await?;
+            program(format!("kill -KILL {pid}")).exits(0).await?;
             let has_recovered = async || {
                 ensure!(orders.rows(writer).await?.is_empty(), "it is still running");
                 Ok(())
@@ -301,9 +311,9 @@ pub(super) async fn the_only_writers_database_tells_its_outcome(stage: &mut Stag
         way.near.heal(Cut::HoldDown);
         running.fails_with("CONNECTION_LOST").await?;
         drop(stuck);
-        ensure!(!has(&orders, label).await?, "{label} has committed");
+        ensure!(!has(orders, label).await?, "{label} has committed");
     }
-    shop.settles().await
+    Ok(())
 }
 
 pub(super) async fn the_coordinator_tells_the_outcome_of_prepared_branches(stage: &mut Stage) -> Result<()> {
