@@ -55,7 +55,7 @@ func TestBothOrNeither(t *testing.T) {
 
 		alone := must(s.Run(t.Context(), "", func(ctx context.Context) error { return s.insert(ctx, 2, database) }))
 		equal(t, s.column(database, "SELECT id FROM go_item ORDER BY id"), "[1 2]")
-		equal(t, must(s.Client().Get(t.Context(), alone.TransactionID, time.Time{})).GetOutcome(), covenantv1.Outcome_OUTCOME_NOT_FOUND)
+		equal(t, must(s.Client().Get(t.Context(), alone.TransactionID, time.Time{})).GetOutcome(), covenantv1.Outcome_OUTCOME_UNKNOWN)
 	})
 }
 

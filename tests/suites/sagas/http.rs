@@ -467,7 +467,7 @@ async fn a_wrong_file_of_services_stops_the_start_and_shows_no_secret() -> Resul
         ),
         (
             "a = {url = 'http://localhost', token_file = 'none'}",
-            "token_file: none",
+            "token_file: ***: there is no such file",
         ),
         (
             "a = {url = 'http://localhost', headers.Host = 'b'}",

@@ -121,7 +121,7 @@ async fn only_what_needs_it_goes_to_the_coordinator(databases: &Databases) -> Re
         let id = tx.commit().await?.transaction_id;
         let named = match databases.client().get(&id, None, WAIT_LIMIT).await? {
             Outcome::Committed(view) => Vec::from_iter(view.branches.into_iter().map(|one| one.participant)),
-            other => other.is("NOT_FOUND").map(|()| Vec::new())?,
+            other => other.is("UNKNOWN").map(|()| Vec::new())?,
         };
         assert_eq!(named.join(" "), expected, "{in_orders:?}");
         let orders = i64::from(in_orders == Some(hidden_write));

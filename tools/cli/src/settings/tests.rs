@@ -204,7 +204,7 @@ fn a_placeholder_that_stays_literal_gets_a_warning() {
 
 #[test]
 fn a_password_in_the_place_of_its_file_is_never_shown() {
-    for password in ["hunter2", "open.sesame", "ab/cd+ef"] {
+    for password in ["hunter2", "xyzzy.plugh", "ab/cd+ef"] {
         for url in ["postgres://shop@db/orders", "mysql://shop@db/stock"] {
             let file = format!(
                 "etcd.password_file = '{password}'\ndatabases.a = {{ url = '{url}', password_file = '{password}' }}"
