@@ -4,7 +4,7 @@ They become the package ``covenant``, as the .proto files name it, together with
 source distribution has them in ``stubs/``, because the rest of the repository is not in it.
 
 Stubs refuse to load with an older grpcio or protobuf than the one that generated them, although they need nothing newer.
-Applications often have an older one, so those checks are lowered to the versions that the package is tested with.
+Applications often have an older protobuf, so those checks are lowered to the versions that the package is tested with.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 PROTO_FILES = ["covenant/v1/*.proto", "covenant/ledger/v1/*.proto"]
-OLDEST_GRPCIO = "1.64.0"
+OLDEST_GRPCIO = "1.80.0"
 PROTOBUF_CHECK = """import google.protobuf
 
 try:

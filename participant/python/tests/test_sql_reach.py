@@ -39,7 +39,6 @@ def run(program: str) -> subprocess.CompletedProcess[str]:
 def test_only_the_deprecated_rule_patches_the_standard_library_and_reads_frames(option: str, expected: str) -> None:
     program = f"""
 import asyncio, concurrent.futures.process, concurrent.futures.thread, multiprocessing.pool, queue, sys, sqlalchemy.orm
-import grpc  # Old releases replace inspect.isgenerator.
 modules = [module for name, module in sys.modules.items() if name.partition(".")[0] in sys.stdlib_module_names]
 classes = {{one for module in modules for one in vars(module).values() if isinstance(one, type)}}
 before = [(owner, name, one) for owner in [*modules, *classes] for name, one in vars(owner).items() if callable(one)]
