@@ -312,11 +312,25 @@ impl LossMachine {
         is_inherited && branch.created + SWEEP_GRACE_MS < facts.now || branch.deadline + ORPHAN_MS < facts.now
     }
 
+    /// As [`LossMachine::claim_keys`]. Whether an agent has given the word of A24 makes no difference.
+    ///
+    /// # Errors
+    /// If an earlier transaction may have used one of the keys.
+    #[deprecated(note = "use claim_keys")]
+    pub fn claim(
+        &mut self,
+        facts: Facts<'_>,
+        execute: &Execute,
+        _is_visible: impl Fn(Xid, &Name) -> bool,
+    ) -> Result<(), (KeyRefusal, LostKey)> {
+        self.claim_keys(facts, execute)
+    }
+
     /// A16: notes the keys of a new transaction.
     ///
     /// # Errors
     /// If an earlier transaction may have used one of them.
-    pub fn claim(&mut self, facts: Facts<'_>, execute: &Execute) -> Result<(), (KeyRefusal, LostKey)> {
+    pub fn claim_keys(&mut self, facts: Facts<'_>, execute: &Execute) -> Result<(), (KeyRefusal, LostKey)> {
         let Err(key) = self.claims.claim(facts.machine, facts.losses, execute) else {
             return Ok(());
         };

@@ -66,7 +66,7 @@ impl Driver {
 
     /// Refuses a new transaction whose key an earlier one has used.
     pub(crate) fn claim_keys(&mut self, execute: &Execute) -> Result<(), Status> {
-        let claimed = self.step_losses(|losses, driver| losses.claim(driver.facts(), execute));
+        let claimed = self.step_losses(|losses, driver| losses.claim_keys(driver.facts(), execute));
         let Err((known, LostKey { database, earlier })) = claimed else {
             return Ok(());
         };

@@ -40,7 +40,7 @@ impl World {
         };
         let is_new = |view: coordinator::View| view.outcome == OutcomeKind::NotFound;
         if application.has_key && self.servers[0].view(self.now, first).is_some_and(is_new) {
-            let claimed = self.servers[0].rule(self.now, |rules, facts| rules.claim(facts, &execute));
+            let claimed = self.servers[0].rule(self.now, |rules, facts| rules.claim_keys(facts, &execute));
             match &claimed {
                 Err((KeyRefusal::Unconfirmed, _)) => {
                     self.see("key unconfirmed after an early answer");
