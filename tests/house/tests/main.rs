@@ -184,3 +184,22 @@ fn every_case_is_listed_once_and_every_test_that_is_named_exists() -> Result<()>
     assert_eq!(cases.len(), 76);
     Ok(())
 }
+
+/// The libraries are packaged separately, and the agent's tables are released, so no one place can hold this statement.
+#[test]
+fn all_libraries_ask_about_a_lost_answer_with_the_same_statement() -> Result<()> {
+    let mut texts = BTreeSet::new();
+    for file in [
+        "go/inquiry.go",
+        "java/jta/src/main/java/covenant/jta/Inquiry.java",
+        "python/src/covenant_sql/_core/inquiry.py",
+        "sql/src/postgres/inquiry.rs",
+    ] {
+        let source = std::fs::read_to_string(repository().join("participant").join(file))?;
+        let body = source.split("$$").nth(1).unwrap_or_default();
+        ensure!(body.contains("pg_xact_status"), "{file} has no such statement");
+        texts.insert(Vec::from_iter(body.split_whitespace()).join(" "));
+    }
+    ensure!(texts.len() == 1, "they differ: {texts:#?}");
+    Ok(())
+}
