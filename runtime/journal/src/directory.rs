@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::files::{BLOBS, LOG_FILE, names, remove_if_there, sync_directory};
 use crate::format::{FORMAT, NEWEST_FORMAT};
-use crate::lock::{LOCK, Lock};
+use crate::lock::{LOCK, Lock, await_sled};
 use crate::page_cache::FileSystem;
 use crate::snapshot::{self, Snapshots};
 use crate::tail::Tail;
@@ -103,6 +103,7 @@ pub fn prepare(path: &Path, role: &str) -> Result<Directory, Error> {
     let log_file = open_log_file(&log_path, making.is_some())?;
     let mut newest = None;
     if making.is_none() {
+        await_sled(path, &log_file)?;
         log_file.sync_data().map_err(Error::io("sync", &log_path))?;
         (report.pages_dropped, report.drop_attempts) = file_system.drop_from_cache(&log_file, &log_path)?;
         let tail = Tail::read(&log_file).map_err(Error::io("read", &log_path))?;
@@ -166,6 +167,7 @@ pub(crate) fn prepare_copy(path: &Path, role: &str) -> Result<Directory, Error> 
     }
     let log_path = path.join(LOG_FILE);
     let log_file = open_log_file(&log_path, false)?;
+    await_sled(path, &log_file)?;
     let tail = Tail::read(&log_file).map_err(Error::io("read", &log_path))?;
     let newest = Snapshots::find(path, &tail)?.newest;
     Ok(Directory {

@@ -3,11 +3,16 @@
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::path::Path;
+use std::thread;
+use std::time::Duration;
 
 use crate::error::Error;
+use crate::limits::SLED_LOCK_ATTEMPTS;
 
 /// The name of the lock file. It holds the process id of the last server that locked it.
 pub(crate) const LOCK: &str = "lock";
+
+pub(crate) const SLED_LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// A lock that is held until this value is dropped.
 #[derive(Debug)]
@@ -70,6 +75,26 @@ impl Drop for Lock {
         // If this fails, closing the file still releases the lock.
         let _ = self.0.unlock();
     }
+}
+
+/// Waits until no sled instance can change the log file. sled shortens the file on threads that outlive the instance,
+/// and they hold sled's own lock on that file until they are done.
+pub(crate) fn await_sled(directory: &Path, log_file: &File) -> Result<(), Error> {
+    for _ in 0..SLED_LOCK_ATTEMPTS {
+        match log_file.try_lock_shared() {
+            Ok(()) => {
+                return log_file
+                    .unlock()
+                    .map_err(Error::io("unlock the log in", directory));
+            }
+            Err(TryLockError::WouldBlock) => thread::sleep(SLED_LOCK_PAUSE),
+            Err(TryLockError::Error(source)) => return Err(Error::io("lock the log in", directory)(source)),
+        }
+    }
+    Err(Error::Locked {
+        path: directory.to_path_buf(),
+        holder: "unknown".to_owned(),
+    })
 }
 
 /// The process id in a held lock file, or `unknown`.

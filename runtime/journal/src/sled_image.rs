@@ -11,7 +11,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
-use std::time::Duration;
 
 use sled::IVec;
 
@@ -22,14 +21,12 @@ use crate::files::LOG_FILE;
 use crate::format::FORMAT_WITH_FEED;
 use crate::image::{Batch, Image, ImageError, Item, Key, Scan, Space};
 use crate::limits::{LOOKUP_TOUCHES, SCAN_TOUCHES, SLED_CACHE_BYTES, SLED_LOCK_ATTEMPTS};
-use crate::lock::Lock;
+use crate::lock::{Lock, SLED_LOCK_PAUSE};
 use crate::presence::Presence;
 use crate::snapshot;
 
 /// The name of the thread that opens a store.
 pub(crate) const OPEN_THREAD: &str = "journal-open";
-
-const SLED_LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// A store in a directory; it holds the directory's lock until it is dropped.
 pub struct SledImage {

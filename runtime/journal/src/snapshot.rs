@@ -134,12 +134,13 @@ fn lay_out(start: &Path, newest: Option<&str>) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::lock::await_sled;
     use crate::sled_image::open_sled;
 
     fn segments(path: &Path) -> usize {
-        Tail::read(&File::open(path.join(LOG_FILE)).unwrap())
-            .unwrap()
-            .segments()
+        let log_file = File::open(path.join(LOG_FILE)).unwrap();
+        await_sled(path, &log_file).unwrap();
+        Tail::read(&log_file).unwrap().segments()
     }
 
     fn hold_one_value(path: &Path) {

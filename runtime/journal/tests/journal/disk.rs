@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::common::*;
-use covenant_journal::{Force, Journal, Opened, Options, Stage};
+use covenant_journal::{Force, Journal, Opened, Options, Stage, prepare};
 
 /// A closed directory with records 1 and 2.
 fn used() -> Store {
@@ -201,6 +201,17 @@ fn the_lock_goes_with_the_last_reader() {
     store.is_refused("Locked");
     drop(replay);
     assert!(!store.open().journal.is_backlogged());
+}
+
+/// sled shortens its file on threads that outlive it. They hold its lock on that file meanwhile.
+#[test]
+fn a_start_does_not_read_a_log_that_sled_can_still_change() {
+    let store = used();
+    let sleds_lock = fs::File::open(store.path.join("db")).unwrap();
+    sleds_lock.lock().unwrap();
+    fails(prepare(&store.path, &options().role), "Locked");
+    sleds_lock.unlock().unwrap();
+    assert_eq!(numbers(store.open().replay), [1, 2]);
 }
 
 /// At the second start it would be too late: the directory would already hold data.
