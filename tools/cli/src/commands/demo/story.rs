@@ -287,9 +287,7 @@ impl Story<'_> {
             let holds = ledger_client::holds(&link).await?.items.len();
             self.check(&format!("{name}: {holds} holds are left"), holds == 0);
         }
-        let client = self.client()?;
-        let page = client.list(v1::StateFilter::InDoubt, 0, "", TIMEOUT).await?;
-        let count = page.transactions.len();
+        let count = left_in_doubt(&self.client()?).await?;
         self.check(&format!("{count} transactions are in doubt"), count == 0);
         Ok(())
     }
@@ -442,6 +440,19 @@ pub(super) async fn wait_for<T>(what: &str, mut probe: impl AsyncFnMut() -> Resu
     let found = poll(TIMEOUT, tolerant).await?;
     let why = format!("timed out after {TIMEOUT:?} waiting for: {what}{last}");
     found.ok_or_else(|| Failure::internal("DEADLINE", why))
+}
+
+/// How many transactions stay in doubt. The coordinator lists one until its participants have confirmed the outcome,
+/// which can be after the application was told.
+pub(super) async fn left_in_doubt(client: &Client) -> Result<usize> {
+    let mut count = 0;
+    let is_none = async || {
+        let page = client.list(v1::StateFilter::InDoubt, 0, "", READ_TIMEOUT).await?;
+        count = page.transactions.len();
+        Ok((count == 0).then_some(()))
+    };
+    poll(TIMEOUT, is_none).await?;
+    Ok(count)
 }
 
 /// Formats minor units as `1,000.00 THB`.

@@ -7,7 +7,7 @@ mod stores;
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
 
-use covenant_client::{Client, v1};
+use covenant_client::Client;
 use covenant_kit::READ_TIMEOUT;
 use covenant_kit::child::{self, Child, START_TIMEOUT};
 use covenant_sql::{Builder, Error, MAX_TIMEOUT};
@@ -15,7 +15,7 @@ use tokio::sync::Barrier;
 
 use super::cluster::Cluster;
 use super::cluster::Node::Coordinator;
-use super::story::{SIGABRT, wait_for};
+use super::story::{SIGABRT, left_in_doubt, wait_for};
 use super::timeline::{Part, Timeline};
 use crate::exit::Failure;
 use crate::parse::quoted;
@@ -266,8 +266,7 @@ impl Story<'_> {
         let text = format!("the feed has {events} events: one for each order, and none for the others");
         self.check(&text, events == orders as u64);
         self.check(&format!("{prepared} branches are prepared"), prepared == 0);
-        let page = client.list(v1::StateFilter::InDoubt, 0, "", READ_TIMEOUT).await?;
-        let count = page.transactions.len();
+        let count = left_in_doubt(&client).await?;
         self.check(&format!("{count} transactions are in doubt"), count == 0);
         Ok(())
     }
