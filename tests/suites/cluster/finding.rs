@@ -104,26 +104,30 @@ async fn without_an_owner_members_can_be_asked_and_errors_are_truthful() -> Resu
 async fn all_addresses_of_a_name_are_asked_and_a_single_machine_is_not_as_root() -> Result<()> {
     let mut plan = Plan::new()?;
     plan.coordinator = plan.coordinator.watched()?;
-    let cluster = plan.start().await?;
+    let mut cluster = plan.start().await?;
     let hosts = cluster.directory().join("hosts");
     std::fs::write(&hosts, "127.0.0.2 many\n127.0.0.1 many one\n::1 one\n")?;
     let with_hosts =
         || program(r#"unshare --mount sh -c 'mount --bind "$0" /etc/hosts && exec "$@"'"#).arg(&hosts);
     let command = |line: String| anyhow::Ok(with_hosts().arg(binary()?).words(line).exits(0));
     let [port, ledger] = [&cluster.coordinator, &cluster.ledger_a].map(|one| one.launch().address().port());
-    // Like a frozen server, it accepts connections and says nothing.
-    let silent = tokio::net::TcpListener::bind(("127.0.0.2", port)).await?;
-    command(format!("tx list --endpoint http://many:{port}"))?.await?;
-    tokio::time::timeout(WAIT_LIMIT, silent.accept()).await??;
     let script = format!(
         "from covenant_participant import Dialer\nwith Dialer('http://many:{port}').connect() as to: to.unary_unary('/covenant.v1.OperatorService/GetFigures')(b'')"
     );
-    with_hosts()
-        .arg(python::python().await?)
-        .args(["-c", &script])
-        .exits(0)
-        .await?;
-    tokio::time::timeout(WAIT_LIMIT, silent.accept()).await??;
+    let in_rust = command(format!("tx list --endpoint http://many:{port}"))?;
+    let in_python = with_hosts().arg(python::python().await?).args(["-c", &script]);
+    for client in [in_rust, in_python.exits(0)] {
+        // Like a frozen server, it accepts connections and says nothing.
+        let silent = tokio::net::TcpListener::bind(("127.0.0.2", port)).await?;
+        // An answer of the owner would end the search, possibly before the other address is dialled.
+        cluster.coordinator.process().pause()?;
+        let is_dialled = async {
+            let connection = tokio::time::timeout(WAIT_LIMIT, silent.accept()).await??;
+            cluster.coordinator.process().go_on()?;
+            Ok(connection)
+        };
+        tokio::try_join!(client, is_dialled)?;
+    }
     command(format!("accounts --ledger http://many:{ledger}"))?.await?;
 
     let accepted = async || {
