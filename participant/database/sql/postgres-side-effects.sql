@@ -6,6 +6,13 @@ SELECT 'publication', format('the publication %I is for all tables, and so inclu
 FROM pg_publication WHERE puballtables
 
 UNION ALL
+SELECT 'partial_subscription', 'this database subscribes to tables, but not to all those of an agent',
+    'if it is to replace its publisher, it would lack that one''s identity and used keys',
+    '/* for a move, publish FOR ALL TABLES, as in docs/operating/tasks.md; otherwise nothing is needed */'
+FROM pg_subscription_rel s JOIN pg_class c ON c.oid = srrelid JOIN pg_namespace n ON n.oid = relnamespace
+HAVING count(*) > 0 AND count(*) FILTER (WHERE nspname = 'covenant_agent') < 5
+
+UNION ALL
 SELECT 'track_utility', 'pg_stat_statements.track_utility = on',
     'every prepared transaction adds two entries to pg_stat_statements, and these push out those of your own queries',
     'ALTER SYSTEM SET pg_stat_statements.track_utility = off; SELECT pg_reload_conf()'

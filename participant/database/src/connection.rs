@@ -275,7 +275,7 @@ impl Connection {
     /// Fails unless the login may write the agent's tables. In MySQL and MariaDB, opening has checked that.
     pub(crate) async fn check_may_write(&mut self) -> Result<(), Error> {
         match self {
-            Self::Postgres(_) => self.execute(postgres::PLAN_WRITES).await,
+            Self::Postgres(connection) => in_time(connection.check_may_write()).await,
             Self::MySql(_) => Ok(()),
         }
     }
@@ -390,7 +390,7 @@ impl Connection {
     }
 }
 
-async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+pub(crate) async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     within(ANSWER_TIMEOUT, call).await
 }
 

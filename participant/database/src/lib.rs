@@ -17,6 +17,7 @@
 //! | `coordinator` | calls the coordinator, over the network or inside its process |
 //! | `tables` | reads and writes the agent's tables, in SQL that all servers understand |
 //! | `snapshot` | reads several databases at one moment, in the process of a reader |
+//! | `quiet`, `position` | make a span without prepared branches, in the process of an operator, and say where it is |
 //! | `connection`, `postgres`, `mysql` | hold what differs between the servers, including the checks |
 //!
 //! *Architecture invariant:* a session never reconnects. If it loses the coordinator or any connection to the database,
@@ -37,9 +38,11 @@ mod mysql;
 mod need;
 mod other_logs;
 mod own;
+mod position;
 mod postgres;
 mod prepared;
 mod problem;
+pub mod quiet;
 mod reads;
 mod report;
 mod session;

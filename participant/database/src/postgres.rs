@@ -44,9 +44,17 @@ const RIGHTS_ON_WAITS: &str = "
         OR NOT EXISTS (SELECT FROM pg_roles WHERE pg_has_role(oid, 'MEMBER') AND NOT pg_has_role(oid, 'USAGE')),
         current_setting('track_activities')::bool";
 
-/// EXPLAIN checks the rights of a statement, and does not run it.
-pub(crate) const PLAN_WRITES: &str = "EXPLAIN DELETE FROM covenant_agent.proof WHERE deadline = 0; \
-     EXPLAIN INSERT INTO covenant_agent.mark DEFAULT VALUES ON CONFLICT (tag, log) DO UPDATE SET bits = 0";
+/// The statements that grant what the role lacks on the agent's tables. Unlike a trial, it waits for no lock.
+const TABLE_RIGHTS: &str = "
+    SELECT string_agg(format('GRANT %s ON covenant_agent.%s TO %I', what, name, current_user), '; ')
+    FROM (VALUES ('SELECT', 'proof'), ('DELETE', 'proof'), ('SELECT', 'mark'), ('INSERT', 'mark'), ('UPDATE', 'mark')) r (what, name)
+    WHERE NOT has_table_privilege('covenant_agent.' || name, what)";
+
+const HAS_IDENTITY: &str = "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
+     WHERE nspname = 'covenant_agent' AND relname = 'identity' AND has_table_privilege(c.oid, 'SELECT')";
+
+const LACKS_ROWS: &str = "SELECT WHERE NOT EXISTS (SELECT FROM covenant_agent.identity) \
+     OR NOT EXISTS (SELECT FROM covenant_agent.format)";
 
 /// Like the libraries, it uses a query, because `pg_stat_statements` keeps an entry for each value of a SET.
 pub(crate) fn begin(max_silence: Duration) -> String {
@@ -94,7 +102,10 @@ impl Server {
             let connection = self.wrap(self.connector.connect_as_is().await?);
             let (server, lacking) = connection.schema_rights().await?;
             checked.server = server;
-            checked.problems.extend(lacking);
+            match lacking {
+                Some(lacking) => checked.problems.push(lacking),
+                None => checked.problems.extend(connection.empty_tables().await?),
+            }
             checked.problems.extend(connection.rights_on_waits().await?);
             checked.problems.extend(connection.side_effects().await?);
         }
@@ -117,6 +128,9 @@ impl Server {
             true => String::new(),
             false => connection.rows(current).await?.concat().concat(),
         };
+        if format.is_empty() {
+            Error::if_refused(Vec::from_iter(connection.empty_tables().await?))?;
+        }
         if format.is_empty() && create.is_none() {
             return Ok(None);
         }
@@ -193,6 +207,32 @@ impl Connection {
             Problem::error("privilege", what, "the agent keeps its tables there", fix)
         };
         Ok((row.get(0), row.get::<_, Option<&str>>(1).map(lacking)))
+    }
+
+    pub(crate) async fn check_may_write(&self) -> Result<(), Error> {
+        let grants = self.rows(TABLE_RIGHTS).await?.concat().concat();
+        let what = "the role lacks a right on the agent's tables".into();
+        let problem = Problem::error("privilege", what, "the agent reads and writes them", &grants);
+        Error::if_refused(Vec::from_iter((!grants.is_empty()).then_some(problem)))
+    }
+
+    /// Finds tables that came without their rows. The agent does not fill them, because the rows may be on their way.
+    async fn empty_tables(&self) -> Result<Option<Problem>, Error> {
+        if self.rows(HAS_IDENTITY).await?.is_empty() {
+            return Ok(None);
+        }
+        let is_empty = match self.rows(LACKS_ROWS).await {
+            // A dump may be creating the tables, or the role lacks a right. The agent reports those by itself.
+            Err(Error::Statement(_)) => false,
+            rows => !rows?.is_empty(),
+        };
+        Ok(is_empty.then(|| {
+            Problem::empty_tables(
+                "/* stop all writes to the old database, and copy them: pg_dump --data-only --schema covenant_agent OLD | \
+                 psql NEW. If there is none: DROP SCHEMA covenant_agent CASCADE, and `covenant participant retire NAME` if \
+                 the name was used */",
+            )
+        }))
     }
 
     /// Finds what keeps the agent from seeing lock waits or from cancelling statements. These are only warnings.

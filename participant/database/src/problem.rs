@@ -43,6 +43,14 @@ impl Problem {
         }
     }
 
+    /// The agent's tables exist without their rows.
+    pub(crate) fn empty_tables(fix: &str) -> Self {
+        let what = "the agent's tables are empty, as after a copy of only the schema".into();
+        let why =
+            "they must move with your data, because they have the database's identity and its used keys";
+        Self::error("empty_tables", what, why, fix)
+    }
+
     /// Logs warnings at the agent's first start, for those who did not run the check before.
     pub(crate) fn warn_of(problems: &[Self]) {
         for problem in problems {

@@ -18,7 +18,7 @@ const RESTART: &str = "/* then restart the server */";
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Finding {
-    /// A stable name, such as `fsync` or `row_security`. `docs/operating/postgresql.md` lists them.
+    /// A stable name, such as `fsync` or `row_security`. `docs/reference/database-checks.md` lists them.
     pub code: String,
     /// Whether Covenant refuses to work until it is fixed. Otherwise it logs a warning.
     pub refused: bool,

@@ -37,7 +37,8 @@
 //!
 //! `max_prepared_transactions` is 0 by default. Set it to the maximum number of transactions in doubt at a time; beyond
 //! it branches are refused. One database is one participant. [`Check`] refuses an unsuitable one, at the start and while
-//! running; `docs/operating/postgresql.md` lists what it requires, and covers passwords and failover.
+//! running; `docs/reference/database-checks.md` lists what it requires, and `docs/operating/postgresql.md` covers
+//! passwords and failover.
 //! `docs/internals/participants.md` covers backups.
 //!
 //! A branch in doubt keeps its locks, holds VACUUM back, and survives restarts until its coordinator decides. Never end

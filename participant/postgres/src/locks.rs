@@ -12,13 +12,17 @@ use crate::{Connection, Error};
 /// A statement that has run for less than this is not reported. Most waits for a busy row end sooner.
 pub const MIN_WAIT_MS: u64 = 20;
 
+/// The `application_name` of a quiet point's session. It soon gives up a wait, so a cycle through it needs no victim.
+pub const QUIET_POINT: &str = "covenant quiet point";
+
 /// One row for each waiter and blocker. While nobody waits, it reads only the sessions' activity, and no locks.
 const WAITERS: &str = "
     SELECT w.pid, w.application_name, (extract(epoch FROM w.query_start) * 1000000)::int8,
         (extract(epoch FROM clock_timestamp() - w.query_start) * 1000)::int8,
         pg_has_role(w.usesysid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE'), blocker, b.application_name
     FROM (SELECT * FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock' AND usesysid IS NOT NULL
-            AND query_start < clock_timestamp() - $1::int8 * interval '1 ms' ORDER BY query_start LIMIT $2) w
+            AND query_start < clock_timestamp() - $1::int8 * interval '1 ms' AND application_name <> $3
+            ORDER BY query_start LIMIT $2) w
         CROSS JOIN LATERAL unnest(pg_blocking_pids(w.pid)) AS blocker LEFT JOIN pg_stat_activity b ON b.pid = blocker
     ORDER BY 3, 1, 6";
 
@@ -63,7 +67,7 @@ pub async fn waits(
     transaction: impl Fn(Holder<'_>) -> Option<(String, bool)>,
 ) -> Result<Vec<LockWait>, Error> {
     let limits = (MIN_WAIT_MS.cast_signed(), MAX_WAITS as i64);
-    let edges = query(connection, WAITERS, &[&limits.0, &limits.1]).await?;
+    let edges = query(connection, WAITERS, &[&limits.0, &limits.1, &QUIET_POINT]).await?;
     if edges.is_empty() {
         return Ok(Vec::new());
     }

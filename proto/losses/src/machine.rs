@@ -134,6 +134,8 @@ pub(crate) struct Database {
     pub(crate) tells_marks: bool,
     /// The identity that lacked no commit when it came to take the name from another, as a renamed schema does.
     whole_copy: Option<Lineage>,
+    /// The identity that last came to take the name from another, and had losses to list.
+    newcomer: Option<Lineage>,
 }
 
 /// The coordinator's side of the rules for losses. A new one is also a restarted one.
@@ -235,6 +237,9 @@ impl LossMachine {
         if is_other {
             database.whole_copy = inventory.is_whole().then_some(*identity);
         }
+        if is_other && records.iter().any(|one| !one.settled && !one.withdrawn) {
+            database.newcomer = Some(*identity);
+        }
         if is_joining {
             database.expected_until = facts.uptime + REJOIN_MS;
         }
@@ -254,6 +259,15 @@ impl LossMachine {
     #[must_use]
     pub fn whole_copy(&self, name: &Name) -> Option<Lineage> {
         self.databases.get(name)?.whole_copy
+    }
+
+    /// Whether this identity has taken the name from another, and an operator has settled the losses that it brought.
+    #[must_use]
+    pub fn is_settled_copy(&self, facts: Facts<'_>, name: &Name, identity: Lineage) -> bool {
+        let lacks = |loss: &Loss| loss.database == name.as_str();
+        self.databases.get(name).and_then(|one| one.newcomer) == Some(identity)
+            && !facts.losses.open_from(Bound::Unbounded).any(lacks)
+            && !hazards(facts.machine).any(|(_, loss)| lacks(&loss))
     }
 
     /// A23: takes what a database remembers of other logs, and returns the records to write. An older agent gives no

@@ -6,12 +6,12 @@ use super::Database;
 use crate::prelude::*;
 
 /// A script in which PostgreSQL's programs are those of the servers.
-fn with_programs(script: &str) -> Cmd {
+pub fn with_programs(script: &str) -> Cmd {
     shell(format!(r#"PATH="${{PG_BINDIR:+$PG_BINDIR:}}$PATH"; {script}"#))
 }
 
 /// Moves a data directory into the place of a server's that is not running.
-async fn replace_data(database: &Database, with: &std::path::Path) -> Result<()> {
+pub async fn replace_data(database: &Database, with: &std::path::Path) -> Result<()> {
     let script = r#"chown -R --reference="$DATA" "$NEW" && chmod 700 "$NEW" && rm -r "$DATA" && mv "$NEW" "$DATA" &&
         rm -f "$DATA/postmaster.pid""#;
     let replace = shell(script).env("DATA", database.data().await?).env("NEW", with);

@@ -23,7 +23,7 @@ mod session;
 use covenant_client::Client;
 use tempfile::TempDir;
 
-pub use copies::{Dump, SchemaCopy, Snapshot, Standby};
+pub use copies::{Dump, SchemaCopy, Snapshot, Standby, replace_data, with_programs};
 pub use database::{Database, Kind, PASSWORD, USER, postgres_pool};
 pub use library_servers::with_library_servers;
 pub use manual::{Described, Manual, Open, describe};

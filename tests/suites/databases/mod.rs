@@ -13,6 +13,7 @@ mod hosted;
 mod leftovers;
 mod locks;
 mod losses;
+mod maintenance;
 mod operators;
 mod production;
 mod restores;

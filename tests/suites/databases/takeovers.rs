@@ -193,3 +193,36 @@ async fn h10_a_standby_says_what_it_lacks_goes_last_and_gets_the_log_only_by_for
     c3.stop_cleanly().await?;
     c2.exits(0, "tx list").await.map(drop)
 }
+
+#[tokio::test]
+async fn h10_a_standby_reaches_a_database_past_a_silent_host_and_under_a_lock() -> Result<()> {
+    let (etcd, orders) = tokio::try_join!(Etcd::start(1, ""), Database::postgres("orders", &[]))?;
+    let (directory, silent) = (scratch()?, std::net::TcpListener::bind("127.0.0.1:0")?);
+    let bare = Launch::coordinator(&directory.path().join("c1"))?.argument("--init");
+    let bare = bare.argument(format!("--log={}", etcd.url()));
+    let c1 = bare.clone().with_database(&orders).start().await?;
+    eventually(async || c1.json(1, "status").await?.has("joined=1")).await?;
+    let mut gate = orders.session().await?;
+    gate.run("BEGIN; LOCK TABLE covenant_agent.proof IN SHARE MODE")
+        .await?;
+    let url = (orders.named_url()).replace('@', &format!("@{},", silent.local_addr()?));
+    let _c2 = bare
+        .sibling("c2")?
+        .argument(format!("--database={url}"))
+        .start()
+        .await?;
+    let hand_over = "cluster hand-over --reason test --yes --to c2 --dry-run";
+    wait_until("the standby's test", 3 * WAIT_LIMIT, async || {
+        c1.json(0, hand_over).await?.has("owner=c2")
+    })
+    .await?;
+    orders
+        .admin("REVOKE DELETE ON covenant_agent.proof FROM app")
+        .await?;
+    let lacks = async || {
+        let listed = c1.json(0, "cluster list").await?;
+        let problem = listed.row("lacked_databases", "standby=c2")?.text("problem")?;
+        contains(problem, &["GRANT DELETE ON covenant_agent.proof TO app"])
+    };
+    wait_until("the missing right", 3 * WAIT_LIMIT, lacks).await
+}

@@ -22,7 +22,7 @@ pub(crate) async fn fixes(shop: &Shop, url: &str, purpose: Purpose, codes: &str)
     };
     let admin = shop.client().await?;
     for finding in eventually(async || has(codes).await).await? {
-        let guide = std::fs::read_to_string(repository().join("docs/operating/postgresql.md"))?;
+        let guide = std::fs::read_to_string(repository().join("docs/reference/database-checks.md"))?;
         contains(&guide, &[&format!("| `{}` |", finding.code)])?;
         for statement in finding.fix.split("; ") {
             admin.batch_execute(statement).await?;

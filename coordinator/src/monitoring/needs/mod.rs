@@ -295,7 +295,11 @@ impl Needs {
                  backup; it is not allowed to join";
             add("STATE_ROLLED_BACK", detail);
         }
-        if view.exchanged && driver.databases.losses.whole_copy(name) != Some(view.lineage) {
+        let losses = &driver.databases.losses;
+        if view.exchanged
+            && losses.whole_copy(name) != Some(view.lineage)
+            && !losses.is_settled_copy(driver.facts(), name, view.lineage)
+        {
             let detail = "another data directory or database took its name, and lacks the earlier \
                  transactions; if that is a mistake, stop the participant now";
             add("LINEAGE_CHANGED", detail);

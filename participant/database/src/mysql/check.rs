@@ -1,4 +1,4 @@
-//! Checks that a MySQL or MariaDB database can keep Covenant's promises. docs/operating/mysql.md lists the problems.
+//! Checks that a MySQL or MariaDB database can keep Covenant's promises. docs/reference/database-checks.md lists the problems.
 
 use std::collections::BTreeMap;
 
@@ -76,6 +76,8 @@ const PROBES: [(&str, &str); 5] = [
     ),
 ];
 
+const HAS_IDENTITY: &str = "SELECT 1 FROM covenant_identity";
+
 pub(crate) async fn check(address: &Address) -> Result<Checked, Error> {
     let mut connection = address.connect().await?;
     let (server, mut problems) = settings(&mut connection, address.is_durable).await?;
@@ -93,6 +95,16 @@ pub(crate) async fn check(address: &Address) -> Result<Checked, Error> {
                 "/* remove that cause, such as a lock or transaction_read_only = ON */",
             )),
             found => problems.extend(found?),
+        }
+        if !is_new
+            && connection
+                .query_first::<u8, _>(HAS_IDENTITY)
+                .await
+                .is_ok_and(|row| row.is_none())
+        {
+            // An agent with a new name fills them.
+            let fix = "/* if the database is moving, copy the rows of the tables covenant_* too; a new one needs nothing */";
+            problems.push(Problem::empty_tables(fix).warning());
         }
     }
     problems.extend(rights_on_waits(&mut connection).await?);
@@ -285,11 +297,25 @@ async fn engines(connection: &mut Conn) -> Result<Vec<Problem>, Error> {
     Ok(connection.query_map(tables, problem).await?)
 }
 
-/// Finds what XA transactions would do to those who read the binary log. These are only warnings.
+/// Finds what XA transactions would do to the server's other tools. These are only warnings.
 pub(super) async fn side_effects(connection: &mut Conn) -> Result<Vec<Problem>, Error> {
-    if connection.query_first("SELECT @@log_bin").await? != Some(true) {
-        return Ok(Vec::new());
-    }
+    let about = connection.query_first("SELECT VERSION() LIKE '%MariaDB%', @@log_bin");
+    let (is_mariadb, has_binlog): (bool, bool) = about.await?.unwrap_or_default();
+    let mut found = match has_binlog {
+        true => binlog_effects(connection).await?,
+        false => Vec::new(),
+    };
+    let unlocked = Problem::error(
+        "metadata_locks",
+        "in MariaDB, a prepared branch holds no metadata lock".into(),
+        "a new trigger misses its rows, so a tool such as pt-online-schema-change can drop them",
+        "/* if you use such a tool, follow docs/operating/tasks.md */",
+    );
+    found.extend(is_mariadb.then(|| unlocked.warning()));
+    Ok(found)
+}
+
+async fn binlog_effects(connection: &mut Conn) -> Result<Vec<Problem>, Error> {
     // A unique key without NULL is listed as PRI too, and serves a replica as well.
     let tables = format!(
         "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type = 'BASE TABLE' \
@@ -315,8 +341,10 @@ pub(super) async fn side_effects(connection: &mut Conn) -> Result<Vec<Problem>, 
     let readers = Problem::error(
         "binlog_readers",
         "the binary log is on, and gets the rows of a branch when it is prepared".into(),
-        "replicas handle that, but a tool for change data capture, such as Debezium, may publish rows that are then rolled back",
-        "/* if you use such a tool, make sure that it waits for XA COMMIT, or publish events with Covenant instead */",
+        "a replica that starts from a dump lacks the branches that were prepared then, and a tool for change data capture, \
+         such as Debezium, may publish rows that are then rolled back",
+        "/* build replicas as in docs/operating/tasks.md; make sure that such a tool waits for XA COMMIT, or publish events \
+         with Covenant instead */",
     );
     found.push(readers.warning());
     Ok(found)

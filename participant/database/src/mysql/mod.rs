@@ -27,8 +27,10 @@ pub(crate) use waits::Waits;
 const FORMAT: &str = "1";
 
 const NO_SUCH_TABLE: u16 = 1146;
+const LOCK_WAIT_TIMEOUT: u16 = 1205;
 const XAER_NOTA: u16 = 1397;
 const XA_RBROLLBACK: u16 = 1402;
+const LOCK_NOWAIT: u16 = 3572;
 
 /// The identity includes the schema's name, so that a copy of the schema on the same server has another one.
 pub(crate) const DESCRIBE: &str = "SELECT CONCAT(IF(VERSION() LIKE '%MariaDB%', 'MariaDB ', 'MySQL '), \
@@ -90,6 +92,14 @@ fn code(error: &mysql_async::Error) -> Option<u16> {
 
 pub(crate) async fn rows(connection: &mut Conn, statement: &str) -> Result<Vec<Vec<String>>, Error> {
     Ok(connection.query_map(statement, texts).await?)
+}
+
+/// Runs a query with NOWAIT, and returns whether it got its locks.
+pub(crate) async fn try_lock(connection: &mut Conn, query: &str) -> Result<bool, Error> {
+    match connection.query_drop(query).await {
+        Err(error) if matches!(code(&error), Some(LOCK_WAIT_TIMEOUT | LOCK_NOWAIT)) => Ok(false),
+        locked => Ok(locked.map(|()| true)?),
+    }
 }
 
 fn texts(row: Row) -> Vec<String> {

@@ -183,15 +183,20 @@ impl Reader {
         checked.map_err(|error| self.failed(error))
     }
 
-    /// Describes the database's content.
-    pub async fn contents(&mut self) -> Result<Contents, Error> {
+    /// Lists the ids of the barriers of the services that keep their actions here.
+    pub async fn barriers(&mut self) -> Result<Vec<String>, Error> {
         let mut barriers = Vec::new();
         for table in self.values([BARRIERS, NO_ROWS]).await? {
             barriers.extend(self.values([&format!("SELECT id FROM {table}"), NO_ROWS]).await?);
         }
+        Ok(barriers)
+    }
+
+    /// Describes the database's content.
+    pub async fn contents(&mut self) -> Result<Contents, Error> {
         Ok(Contents {
             roles: self.values([ROLES, NO_ROWS]).await?,
-            barriers,
+            barriers: self.barriers().await?,
             tables_outside: self.values(NOT_COVERED).await?,
             slots: self.values([SLOTS, NO_ROWS]).await?,
             rounded_columns: self.values([NO_ROWS, FLOATS]).await?,
@@ -367,6 +372,32 @@ pub async fn adopt(
     (stamp, seed): (i64, u128),
     (former, mark): (Lineage, Floor),
 ) -> Result<(), Error> {
+    part(name, database, (stamp, seed), (former, mark), "").await
+}
+
+/// As [`adopt`], for a database that was recovered to a point. It keeps the stamp, so that a restore which fails at
+/// another database can be repeated without a new recovery.
+///
+/// # Errors
+/// The database is unchanged after an error.
+pub async fn adopt_recovered(
+    name: &str,
+    database: &Database,
+    (stamp, seed): (i64, u128),
+    (former, mark): (Lineage, Floor),
+) -> Result<(), Error> {
+    let except = format!("AND bits <> {stamp}");
+    part(name, database, (stamp, seed), (former, mark), &except).await
+}
+
+/// `except` narrows the deletion of the rows beside the agent's own.
+async fn part(
+    name: &str,
+    database: &Database,
+    (stamp, seed): (i64, u128),
+    (former, mark): (Lineage, Floor),
+    except: &str,
+) -> Result<(), Error> {
     let change = async |connection: &mut Connection| {
         let (prefix, tag, log) = (connection.prefix(), Tag::of(name), format!("{:032x}", former.0));
         if !super::reader::has_stamp(connection, stamp).await? {
@@ -382,7 +413,7 @@ pub async fn adopt(
         // Without their times, no other log is taken for a lost one (A23). The proofs would never be deleted (A10).
         let statements = format!(
             "UPDATE {prefix}identity SET {identity} = '{seed:032x}'; \
-             DELETE FROM {prefix}mark WHERE incarnation = 0 AND tag <> '{tag}'; \
+             DELETE FROM {prefix}mark WHERE incarnation = 0 AND tag <> '{tag}' {except}; \
              UPDATE {prefix}mark SET incarnation = 0; \
              UPDATE {prefix}mark SET low_counter = {counter}, low_seq = {seq} \
              WHERE tag = '{tag}' AND log = '{log}' AND (low_counter, low_seq) < ({counter}, {seq}); \

@@ -3,6 +3,7 @@
 //! Nothing that was opened during a hold is returned unless the coordinator has confirmed that the hold lasted.
 
 mod copies;
+mod points;
 mod query;
 mod reader;
 mod unmet;
@@ -14,7 +15,8 @@ use covenant_proto::v1::{HoldCommitsRequest, Stamp};
 use futures_util::future::join_all;
 
 pub use crate::need::Need;
-pub use copies::{Contents, Server, adopt, analyze, signature};
+pub use copies::{Contents, Server, adopt, adopt_recovered, analyze, signature};
+pub use points::{Marker, Point, Recovered};
 pub use query::{MAX_RESULT_BYTES, Rows};
 pub use reader::Reader;
 pub use unmet::unmet;

@@ -1,6 +1,6 @@
 //! Checks that a database can keep Covenant's promises. Ledger, relay, notification service and actions all use it.
 //!
-//! What a session can set for itself is no finding: `connect.rs` sets it. docs/operating/postgresql.md lists the
+//! What a session can set for itself is no finding: `connect.rs` sets it. docs/reference/database-checks.md lists the
 //! findings, and docs/internals/servers.md those settings.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -18,7 +18,8 @@ overwritten. If a backup is killed, the next backup or move into the same direct
 files.
 
 With --site, it creates a directory in the same way. That has the coordinator's log and a dump of each of its
-databases, all from one moment. It needs pg_dump, and mariadb-dump or mysqldump. See
+databases, all from one moment. It needs pg_dump, and mariadb-dump or mysqldump. With --no-dumps, it instead
+marks a point to which you can recover each database with its own tools, and commits wait for up to 2 s. See
 docs/operating/site-backups.md.
 
 Exit codes:
@@ -27,17 +28,19 @@ Exit codes:
   2   the file cannot be created at that path, or a database's URL is missing or wrong
   4   the server or a database was not reached
   5   permission was denied
-  6   the file exists, the disk is full, the server cannot take a backup now, or a dump program is missing
-      or has failed
-  7   the backup was interrupted, and no file was created
+  6   the file exists, the disk is full, the server cannot take a backup now, a branch stays prepared, or a dump
+      program is missing or has failed
+  7   the backup was interrupted, or its quiet point did not last, and no file was created
   70  the log is corrupt
 
 Examples:
   covenant backup --to c1.backup
   covenant backup --site --to monday
+  covenant backup --site --no-dumps --to noon
   covenant backup --to ledger-a.backup --ledger http://127.0.0.1:7410
   covenant backup --to c1.backup --data-dir data/c1")]
-#[command(mut_arg("max_hold", |arg| arg.requires("site")), mut_arg("reason", |arg| arg.requires("site")))]
+#[command(mut_arg("max_hold", |arg| arg.requires("site").default_value_if("no_dumps", "true", "4s")))]
+#[command(mut_arg("reason", |arg| arg.requires("site")))]
 pub(crate) struct Args {
     /// The file to create, or with --site the directory.
     #[arg(long, value_name = "FILE")]
@@ -54,6 +57,9 @@ pub(crate) struct Args {
     /// Back up the coordinator together with all its databases.
     #[arg(long, conflicts_with_all = ["ledger", "data_dir"])]
     site: bool,
+    /// With --site: dump nothing, and mark a point for the databases' own point-in-time recovery. The default of --max-hold is then 4s.
+    #[arg(long, requires = "site")]
+    no_dumps: bool,
     /// With --site: the address of a database; repeat it for each. Default: the variable COVENANT_DATABASES, with white space between them.
     #[arg(long = "database", value_name = "NAME=URL", requires = "site")]
     databases: Vec<String>,
@@ -74,7 +80,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         return super::site::back_up(
             &args.to,
             (&holder, &args.endpoint.endpoint),
-            &databases,
+            (&databases, !args.no_dumps),
             args.output,
         )
         .await;

@@ -21,8 +21,9 @@ use crate::parse::option;
 The directory must be missing or empty. If a restore is interrupted, run it again. No server can start on the
 directory until a restore has finished.
 
-The backup of a site is also loaded into databases, which must exist and be empty. Its coordinator serves at once,
-and cannot be mixed up with the original. See docs/operating/site-backups.md.
+The backup of a site is also loaded into databases, which must exist and be empty. If it has no dumps, first
+recover each database to the point that a dry run prints. The site's coordinator serves at once, and cannot be mixed
+up with the original. See docs/operating/site-backups.md.
 
 A coordinator alone gets a new lineage. It finishes the commits that are in the backup. For anything later it
 answers UNKNOWN, never ABORT. It starts as SUSPECT: make sure that the old coordinator has stopped, then run
@@ -40,7 +41,8 @@ Exit codes:
   2   the file is not a complete backup
   4   a database was not reached
   5   permission was denied
-  6   the directory or a database is not empty, or the site would lack rows or something that guards them
+  6   the directory or a database is not empty, a database is not at its point, or the site would lack rows or
+      something that guards them
   7   the restore of a site was interrupted
   8   the site is restored and can serve, but lacks the objects that are listed
 

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::Databases;
 
-/// The pause between two tests of a database, and the time that one may take.
+/// The pause between two tests of a database.
 const PERIOD: Duration = Duration::from_secs(5);
 
 /// The pause while a database fails, or has no tables of an agent yet.
@@ -31,11 +31,11 @@ pub(crate) fn test_access(databases: Databases) -> (JoinSet<()>, watch::Receiver
 async fn repeat(name: String, database: Database, results: watch::Sender<Results>) {
     let mut last = Access::Untested;
     loop {
-        let access = match tokio::time::timeout(PERIOD, database.test()).await {
-            Ok(Ok(identity)) => Access::Reached(identity.map(|one| one.to_string())),
+        // A test has the agent's own timeouts. A shorter one could end before it gets past a host that is dead.
+        let access = match database.test().await {
+            Ok(identity) => Access::Reached(identity.map(|one| one.to_string())),
             // The result is a part of each heartbeat on etcd.
-            Ok(Err(error)) => Access::Failed(format!("{:.300}", error.to_string())),
-            Err(_) => Access::Failed(format!("the database did not answer within {PERIOD:?}")),
+            Err(error) => Access::Failed(format!("{:.300}", error.to_string())),
         };
         let pause = match access {
             Access::Reached(Some(_)) => PERIOD,

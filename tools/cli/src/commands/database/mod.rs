@@ -1,8 +1,10 @@
-//! `covenant database` runs the agents of databases in a process of their own, checks a database, and queries several.
+//! `covenant database` runs the agents of databases in a process of their own, checks a database, queries several, and makes
+//! a quiet point.
 
 mod access;
 mod agents;
 mod query;
+pub(crate) mod quiet;
 
 use covenant_client::{Link, Role};
 use covenant_database::{Database, Error, Problem, Route};
@@ -23,6 +25,7 @@ pub(crate) enum Verb {
     Run(RunArgs),
     Check(CheckArgs),
     Query(query::Args),
+    Quiet(quiet::Args),
 }
 
 /// Run the agents of databases, apart from the coordinator.
@@ -88,6 +91,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
         Verb::Run(args) => run_agents(args).await,
         Verb::Check(args) => check(args).await,
         Verb::Query(args) => query::run(args).await,
+        Verb::Quiet(args) => quiet::run(args).await,
     }
 }
 

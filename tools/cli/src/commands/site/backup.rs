@@ -1,4 +1,4 @@
-//! `covenant backup --site`: writes the log and a dump of each database into a new directory.
+//! `covenant backup --site`: writes the log and a dump or a point of each database into a new directory.
 //!
 //! The directory gets its manifest and its name only after every file is on disk and has been read back.
 
@@ -9,6 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use covenant_agent::xa::RESOURCE_SERVER;
+use covenant_client::Link;
 use covenant_database::snapshot::Holder;
 use covenant_kit::temp_dir::{COPY_PREFIX, claim_copy};
 use covenant_proto::v1::Stamp;
@@ -17,6 +18,7 @@ use futures_util::future::{join_all, try_join_all};
 
 use super::dump::{Source, create};
 use super::manifest::{self, Dumped, Manifest, Stored};
+use super::points;
 use crate::args::{READ_TIMEOUT, talking_to};
 use crate::commands::backup_file::{NewFile, begin_download, folder_of_new, mebibytes, unwritable};
 use crate::commands::database::Databases;
@@ -30,7 +32,7 @@ const LOG_FILE: &str = "log.backup";
 pub(crate) async fn back_up(
     to: &Path,
     (holder, endpoint): (&Holder, &str),
-    databases: &Databases,
+    (databases, has_dumps): (&Databases, bool),
     output: Output,
 ) -> Result<Exit, Failure> {
     let (folder, failed) = (folder_of_new(to)?, |error: io::Error| {
@@ -45,7 +47,7 @@ pub(crate) async fn back_up(
     let _claim = claim_copy(directory.path());
     let written = unless_stopped(
         Stop::on_signal()?,
-        write(directory.path(), (holder, endpoint), databases),
+        write(directory.path(), (holder, endpoint), (databases, has_dumps)),
     )
     .await;
     let interrupted = || {
@@ -77,7 +79,7 @@ pub(crate) async fn back_up(
             one.kind, one.name, one.consequence
         ));
     }
-    output.one(&manifest, |wide| vec![manifest.table(wide)])?;
+    output.one(&manifest, |wide| manifest.tables(wide))?;
     Ok(Exit::Done)
 }
 
@@ -116,21 +118,53 @@ async fn check_none_left_out(holder: &Holder, databases: &Databases) -> Result<(
 async fn write(
     directory: &Path,
     (holder, endpoint): (&Holder, &str),
-    databases: &Databases,
+    (databases, has_dumps): (&Databases, bool),
 ) -> Result<Manifest, Failure> {
     check_none_left_out(holder, databases).await?;
+    // The log's stream is not read during the hold, so it must not share a connection with the release.
+    let link = talking_to(covenant_net::Role::Coordinator, endpoint)?;
+    let path = directory.join(LOG_FILE);
+    let log = NewFile::create(&path)?;
+    let (format, moment, databases, points) = if has_dumps {
+        let (moment, dumped) = dump((directory, &log), (holder, &link), databases).await?;
+        (manifest::WITH_DUMPS, moment, dumped, Vec::new())
+    } else {
+        let (moment, pieces, marked) = points::mark((holder, &link), databases).await?;
+        log.receive(pieces).await?;
+        (manifest::WITH_POINTS, time_text(moment), Vec::new(), marked)
+    };
+    let checked = log.check()?;
+    log.publish()?;
+    let log = Stored {
+        file: LOG_FILE.into(),
+        bytes: checked.bytes,
+        sha256: checked.sha256,
+    };
+    Ok(Manifest {
+        format,
+        moment,
+        log,
+        databases,
+        points,
+    })
+}
+
+/// Writes the log and the dumps, and returns their moment.
+async fn dump(
+    (directory, log): (&Path, &NewFile<'_>),
+    (holder, link): (&Holder, &Link),
+    databases: &Databases,
+) -> Result<(String, Vec<Dumped>), Failure> {
     let mut sources = try_join_all(
         databases
             .iter()
             .map(|(name, database)| Source::connect(name, database)),
     )
     .await?;
-    // The log's stream is not read during the hold, so it must not share a connection with the release.
-    let link = talking_to(covenant_net::Role::Coordinator, endpoint)?;
     let open = async |stamps: Vec<Stamp>| {
         let until = tokio::time::Instant::now() + holder.max_hold;
         // N8: the log comes first, so the dumps have the effect of every answer and acknowledgement in it.
-        let log = begin_download(&link).await?;
+        let log = begin_download(link).await?;
         let opened = join_all(
             sources
                 .iter_mut()
@@ -152,22 +186,8 @@ async fn write(
         *total += bytes as u64;
         show(*total);
     };
-    let path = directory.join(LOG_FILE);
-    let log = NewFile::create(&path)?;
     let dumps = (1..).zip(sources).zip(opened);
     let dumps = dumps.map(|((number, source), opened)| source.dump(opened, (directory, number), progress));
-    let ((), databases) = tokio::try_join!(log.receive(pieces), try_join_all(dumps))?;
-    let checked = log.check()?;
-    log.publish()?;
-    let log = Stored {
-        file: LOG_FILE.into(),
-        bytes: checked.bytes,
-        sha256: checked.sha256,
-    };
-    Ok(Manifest {
-        format: manifest::FORMAT,
-        moment,
-        log,
-        databases,
-    })
+    let ((), dumped) = tokio::try_join!(log.receive(pieces), try_join_all(dumps))?;
+    Ok((moment, dumped))
 }

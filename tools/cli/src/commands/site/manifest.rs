@@ -11,12 +11,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
+use super::points::Marked;
 use crate::commands::backup_file::mebibytes;
 use crate::exit::{Exit, Failure};
 
 pub(crate) const NAME: &str = "manifest.json";
 
-pub(super) const FORMAT: u64 = 1;
+/// The formats of a backup with dumps, and of one with points. Older versions must refuse the second.
+pub(super) const WITH_DUMPS: u64 = 1;
+pub(super) const WITH_POINTS: u64 = 2;
 
 const MAX_BYTES: usize = 256 << 20;
 
@@ -26,6 +29,8 @@ pub(super) struct Manifest {
     pub(super) moment: String,
     pub(super) log: Stored,
     pub(super) databases: Vec<Dumped>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) points: Vec<Marked>,
 }
 
 /// A file beside the manifest.
@@ -146,7 +151,7 @@ impl Manifest {
         }
         let text = text_file::read(&path, MAX_BYTES).map_err(|why| damaged(&path, why))?;
         let value: serde_json::Value = serde_json::from_str(&text).map_err(|why| damaged(&path, why))?;
-        if value["format"].as_u64() > Some(FORMAT) {
+        if value["format"].as_u64() > Some(WITH_POINTS) {
             return Err(damaged(&path, "a newer version of Covenant wrote it"));
         }
         let manifest: Self = serde_json::from_value(value).map_err(|why| damaged(&path, why))?;
@@ -174,7 +179,25 @@ impl Manifest {
         Ok(())
     }
 
-    pub(super) fn table(&self, wide: bool) -> Table {
+    /// The names of its databases.
+    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
+        let dumped = self.databases.iter().map(|one| &one.name);
+        dumped.chain(self.points.iter().map(|one| &one.name))
+    }
+
+    /// The ids of the barriers in its databases.
+    pub(super) fn barriers(&self) -> Vec<String> {
+        let dumped = self.databases.iter().flat_map(|one| &one.contents.barriers);
+        let marked = self.points.iter().flat_map(|one| &one.barriers);
+        dumped.chain(marked).cloned().collect()
+    }
+
+    pub(super) fn tables(&self, wide: bool) -> Vec<Table> {
+        let points = Some(Marked::table(&self.points, wide)).filter(|table| !table.is_empty());
+        [self.files(wide)].into_iter().chain(points).collect()
+    }
+
+    fn files(&self, wide: bool) -> Table {
         let columns = [
             column("FILE", "file"),
             column("CONTENT", "content"),

@@ -1,4 +1,4 @@
-//! Backs up and restores a whole site: the coordinator's log and its databases, from one moment (N8, N9).
+//! Backs up and restores a whole site: the coordinator's log and its databases, from one moment (N8 to N11).
 
 mod archive;
 mod backup;
@@ -8,6 +8,7 @@ mod manifest;
 mod missing;
 mod names;
 mod outline;
+mod points;
 mod programs;
 mod report;
 mod restore;

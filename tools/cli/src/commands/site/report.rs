@@ -117,8 +117,9 @@ pub(super) fn show(
         column("CONSEQUENCE", "consequence"),
     ];
     output.one(&report, |wide| {
-        let tables = [manifest.table(wide), Table::of(&columns, &report.outside, wide)];
-        tables.into_iter().filter(|table| !table.is_empty()).collect()
+        let outside = Table::of(&columns, &report.outside, wide);
+        let tables = manifest.tables(wide).into_iter().chain([outside]);
+        tables.filter(|table| !table.is_empty()).collect()
     })?;
     if !output.is_for_programs() {
         for target in targets.iter().filter(|one| !one.outline.settings.is_empty()) {

@@ -1,4 +1,5 @@
-//! `covenant restore` for the backup of a site: fills a new data directory and empty databases.
+//! `covenant restore` for the backup of a site: fills a new data directory, and loads empty databases or takes recovered
+//! ones.
 //!
 //! Everything is checked before anything is written, and no coordinator starts on the directory until all is restored.
 
@@ -13,6 +14,7 @@ use covenant_rules::{Lineage, Name};
 use super::load::load;
 use super::manifest::{Manifest, damaged};
 use super::missing::{Missing, Weight};
+use super::points::{self, AtPoint};
 use super::report::{fail, show};
 use super::target::{Target, unsuitable};
 use crate::commands::backup_file::{AuditArgs, check, mebibytes};
@@ -27,7 +29,7 @@ const MAX_NAMED: usize = 5;
 
 #[derive(clap::Args)]
 pub(crate) struct SiteArgs {
-    /// For a site: the address of an empty database; repeat it for each. Default: the variable COVENANT_DATABASES, with white space between them.
+    /// For a site: the address of an empty or recovered database; repeat it for each. Default: the variable COVENANT_DATABASES, with white space between them.
     #[arg(long = "database", value_name = "NAME=URL")]
     databases: Vec<String>,
     #[command(flatten)]
@@ -56,7 +58,7 @@ impl SiteArgs {
         if let Some(name) = self.loaded.iter().find(|name| !known.contains(name)) {
             return Err(Failure::usage(
                 "INVALID_ARGUMENT",
-                format!("--loaded names {name:?}, and the backup has {known:?}"),
+                format!("--loaded names {name:?}, and the backup has dumps of {known:?}"),
             ));
         }
         let mut targets = Vec::<Target>::new();
@@ -116,11 +118,11 @@ pub(crate) async fn restore(
     let manifest = Manifest::read(from)?;
     let backup = check(&from.join(&manifest.log.file))?;
     data_dir.map(Restore::check_place).transpose()?;
-    let names = manifest.databases.iter().map(|one| Name::new(&one.name));
+    let names = manifest.names().map(|name| Name::new(name));
     let names: Vec<_> = Result::from_iter(names)
         .map_err(|why| damaged(from, format!("a database's name in the manifest: {why}")))?;
     let databases;
-    let (into, mut targets) = (data_dir.filter(|_| !dry_run), Vec::new());
+    let (into, mut targets, mut recovered) = (data_dir.filter(|_| !dry_run), Vec::new(), Vec::new());
     if data_dir.is_some() || args.is_given() {
         databases = args.file.databases(&args.databases)?.0;
         let checked = args
@@ -133,6 +135,7 @@ pub(crate) async fn restore(
             backup.restore(directory, drop)?;
         }
         targets = checked?;
+        recovered = points::check(&manifest.points, &databases).await?;
     }
     let mut missing = Vec::from_iter(targets.iter().flat_map(|one| one.missing.clone()));
     if let Some(failure) = args.refusal(&missing, "RESTORE_TARGET", "This run has changed nothing") {
@@ -149,7 +152,7 @@ pub(crate) async fn restore(
     };
     let stop = Stop::on_signal()?;
     let log = backup.restore(directory, mebibytes("of the log read"))?;
-    let site = renew(&log, (&manifest, &names), &targets, &by).await?;
+    let site = renew(&log, (&manifest, &names), (&targets, &recovered), &by).await?;
     if !dry_run {
         missing.extend(load_all(&targets, &stop).await?);
         let state = format!(
@@ -159,18 +162,13 @@ pub(crate) async fn restore(
         if let Some(failure) = args.refusal(&missing, "RESTORE_FAILED", &state) {
             return fail(failure, &missing, output);
         }
-        for (name, target) in names.iter().zip(&targets) {
-            target
-                .adopt((site.former, site.marks[name]))
-                .await
-                .map_err(|failure| not_restored(failure, &[]))?;
-        }
+        adopt_all(&site, &names, (&targets, &recovered)).await?;
         log.finish(&by.entry("RestoreSite", &backup, &audited(&site, args, &missing)))?;
         if unless_stopped(stop, analyze(&targets)).await.is_none() {
             say("warning: not all tables were analyzed");
         }
     }
-    say(match (dry_run, targets.is_empty()) {
+    say(match (dry_run, targets.is_empty() && recovered.is_empty()) {
         (true, true) => "the backup is whole; with --data-dir, a dry run also checks the new databases",
         (true, false) => "the backup is whole, and the new databases are ready; nothing was changed",
         (false, _) => {
@@ -183,22 +181,33 @@ pub(crate) async fn restore(
 async fn renew(
     log: &Restore,
     (manifest, names): (&Manifest, &[Name]),
-    targets: &[Target<'_>],
+    (targets, recovered): (&[Target<'_>], &[AtPoint<'_>]),
     by: &AuditArgs,
 ) -> Result<Site, Failure> {
     let identities = targets
         .iter()
         .map(|one| one.identity)
+        .chain(recovered.iter().map(|one| one.identity))
         .chain(std::iter::repeat(Lineage::NOBODY));
     let identities = BTreeMap::from_iter(names.iter().cloned().zip(identities));
-    let barriers = Vec::from_iter(
-        manifest
-            .databases
-            .iter()
-            .flat_map(|one| one.contents.barriers.clone()),
-    );
+    let barriers = manifest.barriers();
     let site = renew_site(log.open()?, &identities, &barriers, by.clone().operator()).await;
     site.map_err(|error| Failure::internal("COORDINATOR", error.to_string()))
+}
+
+async fn adopt_all(
+    site: &Site,
+    names: &[Name],
+    (targets, recovered): (&[Target<'_>], &[AtPoint<'_>]),
+) -> Result<(), Failure> {
+    let mut formers = names.iter().map(|name| (site.former, site.marks[name]));
+    for (target, former) in targets.iter().zip(&mut formers) {
+        (target.adopt(former).await).map_err(|failure| not_restored(failure, &[]))?;
+    }
+    for (one, former) in recovered.iter().zip(formers) {
+        one.adopt(former).await?;
+    }
+    Ok(())
 }
 
 async fn load_all(targets: &[Target<'_>], stop: &Stop) -> Result<Vec<Missing>, Failure> {

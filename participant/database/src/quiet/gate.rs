@@ -1,0 +1,213 @@
+//! Keeps the branches of one database from writing their proofs, and so from preparing (U1).
+//!
+//! A gate is a lock in an open transaction that writes nothing. So it ends with its session, and reaches no replica.
+
+use std::time::Duration;
+
+use covenant_agent::xa::MAX_DURATION_MS;
+use covenant_postgres::locks::QUIET_POINT;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_postgres::error::SqlState;
+
+use super::{Error, LOOK_PERIOD, Position};
+use crate::connection::{Connection, in_time};
+use crate::prepared::Prepared;
+use crate::{Database, mysql, position, postgres};
+
+/// After this silence, the server ends the session. That is sooner than the default lock timeout of a waiting branch.
+const MAX_SILENCE: Duration = Duration::from_secs(2);
+
+/// The pause between two looks while the gate is closed, and branches are still prepared.
+const DRAIN_PERIOD: Duration = Duration::from_millis(2);
+
+/// Only this level locks gaps. A statement must not commit by itself after the server has rolled the transaction back.
+const MYSQL_SESSION: &str = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; SET autocommit = 0";
+
+/// It counts what was prepared and has ended between two looks.
+const MYSQL_PREPARES: &str = "SHOW GLOBAL STATUS LIKE 'Com_xa_prepare'";
+
+pub(super) struct Gate {
+    pub(super) name: String,
+    connection: Connection,
+    /// The transactions that were in the way at the last look.
+    pub(super) prepared: Vec<String>,
+    /// How often the database has not got quiet behind the closed gate.
+    pub(super) failures: u32,
+    /// The oldest deadline that a new proof can have. Older rows are deleted ones that a long query may still keep.
+    oldest: u64,
+    /// The answer to [`MYSQL_PREPARES`] from before the quiet point.
+    prepares: Vec<Vec<String>>,
+}
+
+impl Gate {
+    pub(super) async fn connect(name: &str, database: &Database) -> Result<Self, Error> {
+        let connect = async {
+            let mut connection = database.connect().await?;
+            let prefix = connection.prefix();
+            let probe = format!(
+                "SELECT max(log_position) FROM {prefix}mark WHERE tag LIKE 't%' \
+                 AND NOT EXISTS (SELECT 1 FROM {prefix}proof WHERE 1 = 0 FOR UPDATE)"
+            );
+            let stored = connection.rows(&probe).await.map_err(|error| match error {
+                crate::Error::Statement(why) => crate::Error::Statement(format!(
+                    "{why}; the URL must lead to an agent's database, and its login needs the agent's rights"
+                )),
+                other => other,
+            })?;
+            if let Connection::MySql(_) = connection {
+                connection.execute(MYSQL_SESSION).await?;
+            }
+            let stored: u64 = stored.concat().concat().parse().unwrap_or(0);
+            Ok(Self {
+                name: name.to_owned(),
+                connection,
+                prepared: Vec::new(),
+                failures: 0,
+                oldest: stored.saturating_sub(MAX_DURATION_MS),
+                prepares: Vec::new(),
+            })
+        };
+        connect
+            .await
+            .map_err(|error| Error::Database(name.to_owned(), error))
+    }
+
+    fn failed(&self, error: crate::Error) -> Error {
+        Error::Database(self.name.clone(), error)
+    }
+
+    async fn list(&mut self) -> Result<Vec<String>, crate::Error> {
+        let id = |one| match one {
+            Prepared::Branch(id) => id.to_string(),
+            Prepared::Other(id) => id,
+        };
+        Ok(self
+            .connection
+            .all_prepared()
+            .await?
+            .into_iter()
+            .map(id)
+            .collect())
+    }
+
+    /// Waits, with the gate open, for the end of the transactions that are prepared now.
+    pub(super) async fn outwait(&mut self, until: Instant) -> Result<(), Error> {
+        self.prepared = self.list().await.map_err(|error| self.failed(error))?;
+        while !self.prepared.is_empty() && Instant::now() < until {
+            sleep(LOOK_PERIOD).await;
+            let listed = self.list().await.map_err(|error| self.failed(error))?;
+            self.prepared.retain(|id| listed.contains(id));
+        }
+        Ok(())
+    }
+
+    /// Closes the gate, and returns whether the database got quiet in time. If not, it must be opened again.
+    pub(super) async fn close(&mut self, until: Instant) -> Result<bool, Error> {
+        let close = async {
+            let is_closed = self.lock(until).await?;
+            loop {
+                self.prepared = self.list().await?;
+                if is_closed && self.prepared.is_empty() && self.is_drained().await? {
+                    return Ok(true);
+                }
+                if !is_closed || Instant::now() >= until {
+                    self.failures += 1;
+                    return Ok(false);
+                }
+                sleep(DRAIN_PERIOD).await;
+            }
+        };
+        close.await.map_err(|error| self.failed(error))
+    }
+
+    /// From its start on, new proofs wait. PostgreSQL grants the lock only when all branches with a proof have ended.
+    async fn lock(&mut self, until: Instant) -> Result<bool, crate::Error> {
+        let Connection::Postgres(connection) = &self.connection else {
+            // A lock on the table would need a further right, and would let new writers go first.
+            let lock = format!("{}; {} SKIP LOCKED", mysql::begin(MAX_SILENCE), self.range());
+            return self.connection.execute(&lock).await.map(|()| true);
+        };
+        let lock = format!(
+            "{}, set_config('lock_timeout', '{}', true), set_config('application_name', '{QUIET_POINT}', true); \
+             LOCK TABLE covenant_agent.proof IN SHARE MODE",
+            postgres::begin(MAX_SILENCE),
+            (until - Instant::now()).as_millis().max(1)
+        );
+        // A lock timeout that comes just as the lock is granted is reported as a cancellation.
+        let late = [
+            SqlState::LOCK_NOT_AVAILABLE,
+            SqlState::QUERY_CANCELED,
+            SqlState::T_R_DEADLOCK_DETECTED,
+        ];
+        match in_time(async { Ok(connection.client.batch_execute(&lock).await) }).await? {
+            Err(error) if error.code().is_some_and(|code| late.contains(code)) => {
+                self.connection.execute("ROLLBACK").await.map(|()| false)
+            }
+            locked => Ok(locked.map(|()| true)?),
+        }
+    }
+
+    fn range(&self) -> String {
+        format!(
+            "SELECT COUNT(*) FROM covenant_proof FORCE INDEX (PRIMARY) WHERE deadline > {} FOR UPDATE",
+            self.oldest
+        )
+    }
+
+    /// Whether nothing is prepared, and no branch is between its proof and its prepare.
+    async fn is_drained(&mut self) -> Result<bool, crate::Error> {
+        let lock = format!("{} NOWAIT", self.range());
+        let Connection::MySql(link) = &mut self.connection else {
+            return Ok(true);
+        };
+        if !in_time(mysql::try_lock(link, &lock)).await? {
+            return Ok(false);
+        }
+        self.prepares = self.connection.rows(MYSQL_PREPARES).await?;
+        self.prepared = self.list().await?;
+        Ok(self.prepared.is_empty())
+    }
+
+    pub(super) async fn open(&mut self) -> Result<(), Error> {
+        let end = match self.connection {
+            // Without a transaction, PostgreSQL would log a warning.
+            Connection::Postgres(_) => "BEGIN; ROLLBACK".into(),
+            Connection::MySql(_) => format!("ROLLBACK{}", mysql::RESET),
+        };
+        let ended = self.connection.execute(&end).await;
+        ended.map_err(|error| self.failed(error))
+    }
+
+    pub(super) async fn position(&mut self) -> Result<Position, Error> {
+        let read = position::read(&mut self.connection).await;
+        read.map_err(|error| self.failed(error))
+    }
+
+    /// Fails unless the gate has stayed closed, and nothing has gone past it. Any answer shows that the session lives.
+    pub(super) async fn check(&mut self) -> Result<(), Error> {
+        let look = async {
+            let all = self.connection.all_prepared().await?;
+            Ok::<_, crate::Error>(match self.connection {
+                // A branch that has changed nothing prepares without a proof, and rolls back at once.
+                Connection::Postgres(_) => (all.iter().any(|one| matches!(one, Prepared::Other(_))))
+                    .then_some("another program has prepared a transaction"),
+                Connection::MySql(_) => (!all.is_empty()
+                    || self.connection.rows(MYSQL_PREPARES).await? != self.prepares)
+                    .then_some(
+                        "another database of its server, or another program, has prepared a transaction",
+                    ),
+            })
+        };
+        let why = match look.await {
+            Ok(None) => return Ok(()),
+            Ok(Some(why)) => why.to_owned(),
+            Err(error) => format!("the connection that held the lock has failed: {error}"),
+        };
+        Err(Error::Broken(format!("{}: {why}", self.name)))
+    }
+
+    /// A server that does not answer ends the session by itself.
+    pub(super) async fn disconnect(self) {
+        drop(timeout(MAX_SILENCE, self.connection.close()).await);
+    }
+}

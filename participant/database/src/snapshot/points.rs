@@ -1,0 +1,192 @@
+//! Marks a point to which a database can be recovered with its own tools, and finds whether it was (N10, N11).
+
+use std::time::Duration;
+
+use covenant_agent::xa::Tag;
+use covenant_rules::UnixMillis;
+use serde::{Deserialize, Serialize};
+
+use super::reader::has_stamp;
+use super::{Error, Reader};
+use crate::connection::Connection;
+use crate::position::{self, Position};
+use crate::{Database, Problem};
+
+/// Both give whole milliseconds of the clock that dates commits.
+const POSTGRES_NOW: &str = "SELECT floor(extract(epoch FROM clock_timestamp()) * 1000)::int8";
+const MYSQL_NOW: &str = "SELECT FLOOR(UNIX_TIMESTAMP(NOW(3)) * 1000)";
+
+const MAY_NAME: &str =
+    "SELECT has_function_privilege('pg_create_restore_point(text)', 'EXECUTE'), quote_ident(current_user)";
+
+/// Where a recovery of one database must stop. Each of the targets leads to the same global transactions.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Point {
+    /// The name of PostgreSQL's restore point, if the login may create one.
+    pub restore_point: Option<String>,
+    /// The place in the server's log.
+    #[serde(flatten)]
+    pub position: Position,
+    /// The beginning of a whole second of the server's clock that lies within the point.
+    pub time_ms: UnixMillis,
+    /// When an agent last stored its marks there, by the coordinator's clock.
+    pub stored_ms: UnixMillis,
+}
+
+/// Where a database is, compared with a [`Point`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Recovered {
+    /// It lacks the point's beginning, or is another database.
+    Early,
+    /// It is at the point.
+    There,
+    /// It has the point's end.
+    Late,
+    /// It was at the point, and an agent has worked with it since.
+    Used,
+}
+
+/// The connection that marks a point in one database.
+pub struct Marker {
+    name: String,
+    connection: Connection,
+    may_name: bool,
+    /// What keeps it from recording one of the targets.
+    pub warning: Option<Problem>,
+}
+
+impl Marker {
+    /// Connects to the database whose agent has this name.
+    ///
+    /// # Errors
+    /// If the server cannot be reached, or keeps no log from which it could be recovered.
+    pub async fn connect(name: &str, database: &Database) -> Result<Self, Error> {
+        let connect = async {
+            let mut connection = database.connect().await?;
+            let (mut may_name, mut warning) = (false, None);
+            let lacks = |what: &str, fix: &str| {
+                let why = "the point can then be reached only by its other targets";
+                Some(Problem::error("privilege", what.into(), why, fix).warning())
+            };
+            let (ask, wrong, fix) = match connection {
+                Connection::Postgres(_) => ("SHOW wal_level", "minimal", "set wal_level = replica"),
+                Connection::MySql(_) => ("SELECT @@log_bin", "0", "turn the binary log on"),
+            };
+            if connection.rows(ask).await?.concat() == [wrong] {
+                let why = format!("the server cannot be recovered to a point; {fix}, or back up with dumps");
+                return Err(crate::Error::Statement(why));
+            }
+            if let Connection::Postgres(_) = connection {
+                let row = connection.rows(MAY_NAME).await?.concat();
+                may_name = row[0] == "t";
+                let grant = format!("GRANT EXECUTE ON FUNCTION pg_create_restore_point TO {}", row[1]);
+                warning = lacks("the role may not create a restore point", &grant).filter(|_| !may_name);
+            } else {
+                // Otherwise an hour is ambiguous when summer time ends.
+                connection.execute("SET time_zone = '+00:00'").await?;
+                if position::read(&mut connection).await?.file.is_none() {
+                    let grant = "GRANT REPLICATION CLIENT ON *.* TO the_user";
+                    warning = lacks("the user may not see the binary log's position", grant);
+                }
+            }
+            Ok(Self {
+                name: name.to_owned(),
+                connection,
+                may_name,
+                warning,
+            })
+        };
+        connect
+            .await
+            .map_err(|error| Error::Database(name.to_owned(), error))
+    }
+
+    /// Records a point, waits until its second has passed, and marks its end. Call it in
+    /// [`Holder::during_hold`](super::Holder::during_hold). `label` names the restore point.
+    ///
+    /// # Errors
+    /// If the database lacks the stamp, or a statement fails.
+    pub async fn mark(&mut self, stamp: i64, label: u64) -> Result<Point, Error> {
+        match self.record(stamp, label).await {
+            Ok(point) => point.ok_or_else(|| Error::NoStamp(self.name.clone())),
+            Err(error) => Err(Error::Database(self.name.clone(), error)),
+        }
+    }
+
+    async fn record(&mut self, stamp: i64, label: u64) -> Result<Option<Point>, crate::Error> {
+        let connection = &mut self.connection;
+        if !has_stamp(connection, stamp).await? {
+            return Ok(None);
+        }
+        let restore_point = self.may_name.then(|| format!("covenant-{label}"));
+        if let Some(name) = &restore_point {
+            (connection.execute(&format!("SELECT pg_create_restore_point('{name}')"))).await?;
+        }
+        let position = position::read(connection).await?;
+        let ask = match connection {
+            Connection::Postgres(_) => POSTGRES_NOW,
+            Connection::MySql(_) => MYSQL_NOW,
+        };
+        let mut now = number(connection, ask).await?;
+        let time_ms = (now / 1_000 + 1) * 1_000;
+        // Some tools stop before the second that they are given, and some after it.
+        while now < time_ms + 1_000 {
+            tokio::time::sleep(Duration::from_millis(time_ms + 1_000 - now)).await;
+            now = number(connection, ask).await?;
+        }
+        let prefix = connection.prefix();
+        let end = format!(
+            "UPDATE {prefix}mark SET bits = 0, log_position = {time_ms} WHERE bits = {stamp} AND tag LIKE 's%'"
+        );
+        connection.execute(&end).await?;
+        Ok(Some(Point {
+            restore_point,
+            position,
+            time_ms,
+            stored_ms: newest(connection, "t%").await?,
+        }))
+    }
+
+    /// Logs out, which a program that is about to exit should wait for.
+    pub async fn close(self) {
+        self.connection.close().await;
+    }
+}
+
+impl Reader {
+    /// Compares the database with the point that has this stamp.
+    ///
+    /// # Errors
+    /// If a statement fails, as in a database without the agent's tables.
+    pub async fn compare_with(&mut self, stamp: i64, point: &Point) -> Result<Recovered, Error> {
+        let (tag, connection) = (
+            format!("s{:.11}", Tag::of(self.name()).to_string()),
+            &mut self.connection,
+        );
+        let compare = async {
+            let has_end = newest(connection, &tag).await? >= point.time_ms;
+            let is_used = newest(connection, "t%").await? > point.stored_ms;
+            Ok(match has_stamp(connection, stamp).await? {
+                true if is_used => Recovered::Used,
+                true => Recovered::There,
+                false if has_end => Recovered::Late,
+                false => Recovered::Early,
+            })
+        };
+        compare.await.map_err(|error| self.failed(error))
+    }
+}
+
+/// The latest time in the rows of marks whose tag is like this pattern.
+async fn newest(connection: &mut Connection, tags: &str) -> Result<UnixMillis, crate::Error> {
+    let prefix = connection.prefix();
+    let read = format!("SELECT coalesce(max(log_position), 0) FROM {prefix}mark WHERE tag LIKE '{tags}'");
+    number(connection, &read).await
+}
+
+async fn number(connection: &mut Connection, query: &str) -> Result<u64, crate::Error> {
+    let text = connection.rows(query).await?.concat().concat();
+    (text.parse()).map_err(|_| crate::Error::Statement(format!("{text:?} is no time")))
+}

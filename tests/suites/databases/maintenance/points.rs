@@ -1,0 +1,244 @@
+//! Site backups without dumps, and recoveries from base backups and their logs (N10, N11). `RECOVERIES` says how many.
+
+use std::path::PathBuf;
+
+use super::*;
+
+/// The original keeps its write-ahead log, and so serves as the archive.
+const KEEPS_LOGS: Setup = Setup {
+    postgres: &["wal_keep_size=4GB"],
+    mysql: BINLOG,
+    coordinator: None,
+    separate_agents: false,
+    ledger: false,
+};
+
+/// Where a recovery stops.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Target {
+    /// As on the page: the restore point, and the binary log's position.
+    Page,
+    /// At the beginning of the second, or at its end.
+    Time(u64),
+    BaseBackup,
+    End,
+}
+
+/// A directory with the base backups of both servers, and a later point.
+struct Backup {
+    directory: PathBuf,
+    shown: Value,
+    /// The transfers that had been told success before the point.
+    before: Vec<(String, Duration)>,
+}
+
+impl Backup {
+    async fn take(site: &Databases, load: &Load, name: &str) -> Result<Self> {
+        let directory = site.directory().join(name);
+        std::fs::create_dir(&directory)?;
+        option_file(&site.stock, &directory.join("primary.cnf"))?;
+        let base = r#"pg_basebackup -d "$OLD" -D postgres --no-sync --checkpoint fast
+            mariadb-backup --defaults-file=primary.cnf --backup --target-dir mariadb"#;
+        let base = with_programs(base).env("OLD", site.orders.admin_url());
+        base.dir(&directory).exits(0).await?;
+        load.advances().await?;
+        let before = load.done();
+        follow(site, "--no-dumps")?.dir(&directory).exits(0).await?;
+        load.advances().await?;
+        let shown = covenant("restore --from noon --dry-run")
+            .dir(&directory)
+            .json(0)
+            .await?;
+        Ok(Self {
+            directory,
+            shown,
+            before,
+        })
+    }
+
+    /// Recovers both databases on new servers.
+    async fn recover(&self, site: &Databases, [first, second]: [Target; 2]) -> Result<(Database, Database)> {
+        let (orders, stock) = Setup::default().servers().await?;
+        tokio::try_join!(orders.kill(), stock.kill())?;
+        let copy = "cp -a postgres postgres.new; cp -a mariadb mariadb.new; mariadb-backup --no-defaults --prepare --target-dir mariadb.new";
+        shell(copy).dir(&self.directory).exits(0).await?;
+        tokio::try_join!(
+            self.recover_orders(site, &orders, first),
+            self.recover_stock(site, &stock, second)
+        )?;
+        Ok((orders, stock))
+    }
+
+    /// The text of a time, as both servers' tools take it.
+    fn time(point: &Value, later_ms: u64) -> String {
+        let time = covenant_kit::parse::time_text(point["time_ms"].as_u64().unwrap() + later_ms);
+        time[..19].replace('T', " ")
+    }
+
+    async fn recover_orders(&self, site: &Databases, orders: &Database, target: Target) -> Result<()> {
+        let (point, data) = (
+            self.shown.row("points", "name=orders")?,
+            self.directory.join("postgres.new"),
+        );
+        let (named, script) = (
+            "recovery_target_name = '$RESTORE_POINT'",
+            block("recovery.signal")?,
+        );
+        let wanted = match target {
+            Target::Page => named.to_owned(),
+            Target::Time(0) => format!("recovery_target_time = '{}+00'", Self::time(point, 0)),
+            Target::Time(_) => format!("recovery_target_time = '{}.999+00'", Self::time(point, 0)),
+            Target::BaseBackup => "recovery_target = immediate".into(),
+            Target::End => String::new(),
+        };
+        let archive = site.orders.data().await?.join("pg_wal");
+        let fetch = format!(
+            "echo \"restore_command = 'cp {}/%f %p'\" >> \"$PGDATA/postgresql.auto.conf\"",
+            archive.display()
+        );
+        let set = shell(format!("{fetch}\n{}", script.replace(named, &wanted))).env("PGDATA", &data);
+        (set.env("RESTORE_POINT", point.text("restore_point")?).exits(0)).await?;
+        replace_data(orders, &data).await?;
+        orders.start().await?;
+        let has_ended = async || has_rows(orders, "SELECT 1 WHERE NOT pg_is_in_recovery()").await;
+        wait_until("the end of the recovery", 6 * WAIT_LIMIT, has_ended).await
+    }
+
+    async fn recover_stock(&self, site: &Databases, stock: &Database, target: Target) -> Result<()> {
+        let (point, data) = (
+            self.shown.row("points", "name=stock")?,
+            self.directory.join("mariadb.new"),
+        );
+        let info = shell("cat *_binlog_info").dir(&data).exits(0).await?.stdout;
+        let start = Vec::from_iter(info.split_whitespace());
+        assert_eq!(start[0], point.text("file")?);
+        replace_data(stock, &data).await?;
+        stock.start().await?;
+        option_file(stock, &self.directory.join("new.cnf"))?;
+        let (script, stop) = (block("mariadb-binlog")?, r#"--stop-position="$POSITION""#);
+        let wanted = match target {
+            Target::Page => stop.to_owned(),
+            Target::Time(later) => format!("--stop-datetime='{}'", Self::time(point, later)),
+            Target::BaseBackup => return Ok(()),
+            Target::End => String::new(),
+        };
+        let replay = shell(script.lines().next().unwrap().replace(stop, &wanted)).env("TZ", "UTC");
+        let replay = replay
+            .env("START", start[1])
+            .env("POSITION", point.text("position")?);
+        let replay = replay.env("FILES", site.stock.data().await?.join(start[0]));
+        replay.dir(&self.directory).exits(0).await.map(drop)
+    }
+
+    fn restore(&self, into: [&Database; 2]) -> Result<Cmd> {
+        let line = format!("{} -o json", block("mariadb-binlog")?.lines().last().unwrap());
+        Ok(shell(line)
+            .env("COVENANT_DATABASES", urls(into))
+            .dir(&self.directory))
+    }
+}
+
+async fn bank_with_logs() -> Result<Databases> {
+    let site = bank(KEEPS_LOGS).await?;
+    let grant = "GRANT EXECUTE ON FUNCTION pg_create_restore_point TO app";
+    let ran = on(&site, covenant("backup --site --no-dumps --to unnamed"))
+        .exits(0)
+        .await?;
+    ran.says(&["orders: the role may not create a restore point", grant])?;
+    site.orders.admin(grant).await.map(|()| site)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_site_is_recovered_whole_by_its_positions_and_by_its_second() -> Result<()> {
+    let site = bank_with_logs().await?;
+    let (load, mut backups) = (Load::start(&site, PACE).await?, Vec::new());
+    for number in 0..tier::number("RECOVERIES", 3)? {
+        backups.push(Backup::take(&site, &load, &format!("b{number}")).await?);
+    }
+    assert_eq!(load.end(&site).await?, 0, "aborted runs");
+    let all = content(&site.orders).await?.0.len();
+    for (backup, target) in backups.iter().zip(
+        [Target::Page, Target::Time(0), Target::Time(1_000)]
+            .iter()
+            .cycle(),
+    ) {
+        let (orders, stock) = backup.recover(&site, [*target; 2]).await?;
+        assert_eq!(
+            [orders.prepared().await?, stock.prepared().await?].concat(),
+            [""; 0]
+        );
+        (backup.restore([&orders, &stock])?.exits(0).await?.json()?).has("outside=[] missing=[]")?;
+        let copy = started(&backup.directory.join("c1"), orders, stock).await?;
+        let count = is_whole(&copy, &backup.before).await?;
+        eprintln!("{target:?}: {count} of {all} transfers, with equal sums and a green status");
+        ensure!(count < all);
+        prepared(&copy, "after").await?.execute().await?.is("COMMITTED")?;
+        std::fs::remove_dir_all(&backup.directory)?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn n11_a_database_that_stopped_early_or_late_or_was_used_is_named() -> Result<()> {
+    let site = bank_with_logs().await?;
+    let load = Load::start(&site, PACE).await?;
+    let backup = Backup::take(&site, &load, "b").await?;
+    load.end(&site).await?;
+    let refused = async |into: [&Database; 2], expected: &str| {
+        let failure = backup.restore(into)?.exits(6).await?.json()?;
+        ensure!(!backup.directory.join("c1").exists());
+        failure.has(&format!("error.code=WRONG_POINT {expected}"))
+    };
+    let (early, late) = backup.recover(&site, [Target::BaseBackup, Target::End]).await?;
+    refused(
+        [&early, &late],
+        "error.metadata.orders=early error.metadata.stock=late",
+    )
+    .await?;
+    let (late, early) = backup.recover(&site, [Target::End, Target::BaseBackup]).await?;
+    refused(
+        [&late, &early],
+        "error.metadata.orders=late error.metadata.stock=early",
+    )
+    .await?;
+    refused(
+        site.both(),
+        "error.metadata.orders=late error.metadata.stock=late",
+    )
+    .await?;
+
+    // A restore that fails at its last database needs no new recovery.
+    let (orders, stock) = backup.recover(&site, [Target::Page; 2]).await?;
+    let mut lock = stock.session().await?;
+    lock.run("BEGIN; SELECT * FROM covenant_identity FOR UPDATE")
+        .await?;
+    (backup.restore([&orders, &stock])?.exits(1).await?).says(&["run the command again"])?;
+    lock.run("ROLLBACK").await?;
+    backup.restore([&orders, &stock])?.exits(0).await?;
+    let copy = started(&backup.directory.join("c1"), orders, stock).await?;
+    prepared(&copy, "after").await?.execute().await?.is("COMMITTED")?;
+    for database in copy.both() {
+        let prefix = if database.name == ORDERS {
+            "covenant_agent."
+        } else {
+            "covenant_"
+        };
+        eventually(async || {
+            has_rows(
+                database,
+                &format!("SELECT 1 FROM {prefix}mark WHERE tag LIKE 't%'"),
+            )
+            .await
+        })
+        .await?;
+    }
+    refused(
+        copy.both(),
+        "error.metadata.orders=used error.metadata.stock=used",
+    )
+    .await?;
+    let without_log = on(&copy, covenant("backup --site --no-dumps --to none"))
+        .exits(1)
+        .await?;
+    without_log.says(&["stock: the server cannot be recovered to a point"])
+}
