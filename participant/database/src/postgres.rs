@@ -48,7 +48,8 @@ const RIGHTS_ON_WAITS: &str = "
 const TABLE_RIGHTS: &str = "
     SELECT string_agg(format('GRANT %s ON covenant_agent.%s TO %I', what, name, current_user), '; ')
     FROM (VALUES ('SELECT', 'proof'), ('DELETE', 'proof'), ('SELECT', 'mark'), ('INSERT', 'mark'), ('UPDATE', 'mark')) r (what, name)
-    WHERE NOT has_table_privilege('covenant_agent.' || name, what)";
+    WHERE NOT CASE what WHEN 'DELETE' THEN has_table_privilege('covenant_agent.' || name, what)
+        ELSE has_any_column_privilege('covenant_agent.' || name, what) END";
 
 const HAS_IDENTITY: &str = "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
      WHERE nspname = 'covenant_agent' AND relname = 'identity' AND has_table_privilege(c.oid, 'SELECT')";

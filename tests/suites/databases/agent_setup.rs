@@ -13,10 +13,21 @@ pub(crate) fn check(url: &str) -> Cmd {
     covenant("database check").arg(url)
 }
 
+/// The codes of a check. Every MariaDB, and no other server, must have a warning of its metadata locks.
+pub(crate) fn particular(found: &Value) -> Result<Vec<String>> {
+    let codes = found.column("problems", "code")?.into_iter().map(String::from);
+    let (general, particular): (Vec<_>, _) = codes.partition(|code| code == "metadata_locks");
+    ensure!(
+        general.len() == usize::from(found.text("server")?.starts_with("MariaDB")),
+        "{found}"
+    );
+    Ok(particular)
+}
+
 /// Runs the check, which must find exactly these codes, and then the SQL that it proposes.
 async fn finds_and_fixes(database: &Database, url: &str, codes: &[&str]) -> Result<()> {
     let found = check(url).json(1).await?;
-    let mut distinct = found.column("problems", "code")?;
+    let mut distinct = particular(&found)?;
     distinct.dedup();
     assert_eq!(distinct, codes, "{found}");
     for fix in found.column("problems", "fix")? {
@@ -68,7 +79,9 @@ async fn basic_check_names_what_is_missing_with_sql_that_fixes_it() -> Result<()
         ],
     )
     .await?;
-    check(&url).json(0).await?.has("usable=true problems=[]")?;
+    let found = check(&url).json(0).await?;
+    found.has("usable=true")?;
+    assert_eq!(particular(&found)?, [""; 0]);
     assert_eq!(stock.rows("SHOW TABLES").await?.len(), 1);
 
     // What the check has granted is enough for the agents.

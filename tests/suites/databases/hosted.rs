@@ -5,11 +5,11 @@ use covenant_tests::prelude::*;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::databases::agent::{LONG, create_tables, has_no_proofs, insert};
-use crate::databases::agent_setup::check;
+use crate::databases::agent_setup::{check, particular};
 
 async fn finds(url: &str, exit: i32, expected: &str) -> Result<Value> {
     let found = check(url).json(exit).await?;
-    let codes = found.column("problems", "code")?.join(" ");
+    let codes = particular(&found)?.join(" ");
     ensure!(codes == expected, "expected [{expected}]: {found}");
     Ok(found)
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use covenant_database::Error;
 use covenant_database::snapshot::{self, Holder};
+use covenant_database::{Database, Error};
 
 use crate::admin::default_actor;
 use crate::args::EndpointArgs;
@@ -43,4 +43,15 @@ pub(crate) fn failed(error: snapshot::Error) -> Failure {
         }
         snapshot::Error::Database(..) => Failure::new(Exit::NeverSent, "DATABASE_UNAVAILABLE", why),
     }
+}
+
+/// For commands that change the settings of their sessions, or run programs that do.
+pub(crate) async fn refuse_pooler(name: &str, database: &Database) -> Result<(), Failure> {
+    let is_shared = database.shares_sessions().await;
+    if is_shared.map_err(|error| failed(snapshot::Error::Database(name.into(), error)))? {
+        let why = "the URL leads to a pooler that shares sessions, where this command's settings would break the queries \
+            of other clients; give the address of the server itself, or of a pool in session mode";
+        return Err(Failure::usage("DATABASE_URL", format!("{name}: {why}")));
+    }
+    Ok(())
 }

@@ -26,11 +26,20 @@ const MYSQL_SESSION: &str = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE 
 /// It counts what was prepared and has ended between two looks.
 const MYSQL_PREPARES: &str = "SHOW GLOBAL STATUS LIKE 'Com_xa_prepare'";
 
+/// The sessions that a gate in PostgreSQL would wait for, such as that of a VACUUM. Their names change with each transaction.
+const HOLDERS: &str = "SELECT format('the session %s in its transaction %s', pid, virtualtransaction) FROM pg_locks \
+    WHERE relation = 'covenant_agent.proof'::regclass AND granted AND pid <> pg_backend_pid() \
+    AND database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+    AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'ShareLock')";
+
+/// How long a branch that has changed nothing may stay prepared in a quiet point.
+const PASSING_BRANCH: Duration = Duration::from_secs(1);
+
 pub(super) struct Gate {
     pub(super) name: String,
     connection: Connection,
     /// The transactions that were in the way at the last look.
-    pub(super) prepared: Vec<String>,
+    pub(super) blockers: Vec<String>,
     /// How often the database has not got quiet behind the closed gate.
     pub(super) failures: u32,
     /// The oldest deadline that a new proof can have. Older rows are deleted ones that a long query may still keep.
@@ -44,10 +53,7 @@ impl Gate {
         let connect = async {
             let mut connection = database.connect().await?;
             let prefix = connection.prefix();
-            let probe = format!(
-                "SELECT max(log_position) FROM {prefix}mark WHERE tag LIKE 't%' \
-                 AND NOT EXISTS (SELECT 1 FROM {prefix}proof WHERE 1 = 0 FOR UPDATE)"
-            );
+            let probe = format!("SELECT max(log_position) FROM {prefix}mark WHERE tag LIKE 't%'");
             let stored = connection.rows(&probe).await.map_err(|error| match error {
                 crate::Error::Statement(why) => crate::Error::Statement(format!(
                     "{why}; the URL must lead to an agent's database, and its login needs the agent's rights"
@@ -61,7 +67,7 @@ impl Gate {
             Ok(Self {
                 name: name.to_owned(),
                 connection,
-                prepared: Vec::new(),
+                blockers: Vec::new(),
                 failures: 0,
                 oldest: stored.saturating_sub(MAX_DURATION_MS),
                 prepares: Vec::new(),
@@ -90,13 +96,24 @@ impl Gate {
             .collect())
     }
 
-    /// Waits, with the gate open, for the end of the transactions that are prepared now.
+    async fn list_with_holders(&mut self) -> Result<Vec<String>, Error> {
+        let list = async {
+            let mut all = self.list().await?;
+            if let Connection::Postgres(_) = self.connection {
+                all.extend(self.connection.rows(HOLDERS).await?.concat());
+            }
+            Ok(all)
+        };
+        list.await.map_err(|error| self.failed(error))
+    }
+
+    /// Waits for the end of the transactions that are in the way now, and not for later ones.
     pub(super) async fn outwait(&mut self, until: Instant) -> Result<(), Error> {
-        self.prepared = self.list().await.map_err(|error| self.failed(error))?;
-        while !self.prepared.is_empty() && Instant::now() < until {
+        self.blockers = self.list_with_holders().await?;
+        while !self.blockers.is_empty() && Instant::now() < until {
             sleep(LOOK_PERIOD).await;
-            let listed = self.list().await.map_err(|error| self.failed(error))?;
-            self.prepared.retain(|id| listed.contains(id));
+            let listed = self.list_with_holders().await?;
+            self.blockers.retain(|id| listed.contains(id));
         }
         Ok(())
     }
@@ -106,8 +123,8 @@ impl Gate {
         let close = async {
             let is_closed = self.lock(until).await?;
             loop {
-                self.prepared = self.list().await?;
-                if is_closed && self.prepared.is_empty() && self.is_drained().await? {
+                self.blockers = self.list().await?;
+                if is_closed && self.blockers.is_empty() && self.is_drained().await? {
                     return Ok(true);
                 }
                 if !is_closed || Instant::now() >= until {
@@ -164,8 +181,8 @@ impl Gate {
             return Ok(false);
         }
         self.prepares = self.connection.rows(MYSQL_PREPARES).await?;
-        self.prepared = self.list().await?;
-        Ok(self.prepared.is_empty())
+        self.blockers = self.list().await?;
+        Ok(self.blockers.is_empty())
     }
 
     pub(super) async fn open(&mut self) -> Result<(), Error> {
@@ -185,25 +202,40 @@ impl Gate {
 
     /// Fails unless the gate has stayed closed, and nothing has gone past it. Any answer shows that the session lives.
     pub(super) async fn check(&mut self) -> Result<(), Error> {
-        let look = async {
-            let all = self.connection.all_prepared().await?;
-            Ok::<_, crate::Error>(match self.connection {
-                // A branch that has changed nothing prepares without a proof, and rolls back at once.
-                Connection::Postgres(_) => (all.iter().any(|one| matches!(one, Prepared::Other(_))))
-                    .then_some("another program has prepared a transaction"),
-                Connection::MySql(_) => (!all.is_empty()
-                    || self.connection.rows(MYSQL_PREPARES).await? != self.prepares)
-                    .then_some(
-                        "another database of its server, or another program, has prepared a transaction",
-                    ),
-            })
-        };
-        let why = match look.await {
+        let why = match self.intruder().await {
             Ok(None) => return Ok(()),
             Ok(Some(why)) => why.to_owned(),
             Err(error) => format!("the connection that held the lock has failed: {error}"),
         };
         Err(Error::Broken(format!("{}: {why}", self.name)))
+    }
+
+    async fn intruder(&mut self) -> Result<Option<&'static str>, crate::Error> {
+        let all = self.connection.all_prepared().await?;
+        if let Connection::MySql(_) = self.connection {
+            let is_quiet = all.is_empty() && self.connection.rows(MYSQL_PREPARES).await? == self.prepares;
+            let why = "another database of its server, or another program, has prepared a transaction";
+            return Ok((!is_quiet).then_some(why));
+        }
+        // A called service that has changed nothing prepares without a proof, and rolls back at once.
+        let (mut passing, until) = (Vec::new(), Instant::now() + PASSING_BRANCH);
+        for one in all {
+            match one {
+                Prepared::Branch(id) => passing.push(id),
+                Prepared::Other(_) => return Ok(Some("another program has prepared a transaction")),
+            }
+        }
+        while !passing.is_empty()
+            && (self.connection.find_prepared(&passing).await?)
+                .iter()
+                .any(Option::is_some)
+        {
+            if Instant::now() >= until {
+                return Ok(Some("a branch without a proof has stayed prepared"));
+            }
+            sleep(DRAIN_PERIOD).await;
+        }
+        Ok(None)
     }
 
     /// A server that does not answer ends the session by itself.

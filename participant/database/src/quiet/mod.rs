@@ -36,7 +36,7 @@ pub enum Error {
     /// This database could not be reached, or refused a statement.
     #[error("{0}: {1}")]
     Database(String, crate::Error),
-    /// It never began. These are the databases that were in the way, each with the ids of its prepared transactions.
+    /// It never began. These databases were in the way, each with the transactions that are known to be the cause.
     #[error("the databases did not get quiet")]
     Busy(Vec<(String, Vec<String>)>),
     /// It began, and did not last.
@@ -72,11 +72,12 @@ impl Quiet {
         loop {
             // U2: a branch that is stuck costs the applications nothing while all gates are open.
             all(self.0.iter_mut().map(|gate| gate.outwait(until))).await?;
-            if self.0.iter().any(|gate| !gate.prepared.is_empty()) {
+            if self.0.iter().any(|gate| !gate.blockers.is_empty()) {
                 return Err(self.busy());
             }
             // U3: a transaction may be prepared in one database, and wait at the gate of another. The second try finds the
             // callers that prepare everywhere at once in step. The third suits those that prepare in turn.
+            let began = Instant::now();
             for is_in_turn in [false, false, true] {
                 if self.close(limit, is_in_turn).await? {
                     return Ok(());
@@ -84,11 +85,11 @@ impl Quiet {
                 all(self.0.iter_mut().map(Gate::open)).await?;
                 sleep(Duration::from_micros(getrandom::u64().unwrap_or(0) % PASSING_US)).await;
             }
-            if Instant::now() + limit >= until {
+            if Instant::now() + began.elapsed() >= until {
                 return Err(self.busy());
             }
             // Each try has let only one transaction through a busy row, so its queue needs time.
-            sleep(limit).await;
+            sleep(began.elapsed()).await;
             limit = LONGEST_TRY.min(limit * 3 / 2);
         }
     }
@@ -108,13 +109,13 @@ impl Quiet {
     }
 
     fn busy(&self) -> Error {
-        let has_branches = self.0.iter().any(|gate| !gate.prepared.is_empty());
-        let in_the_way = self.0.iter().filter(|gate| match has_branches {
-            true => !gate.prepared.is_empty(),
+        let has_names = self.0.iter().any(|gate| !gate.blockers.is_empty());
+        let in_the_way = self.0.iter().filter(|gate| match has_names {
+            true => !gate.blockers.is_empty(),
             false => gate.failures > 0,
         });
         Error::Busy(Vec::from_iter(
-            in_the_way.map(|gate| (gate.name.clone(), gate.prepared.clone())),
+            in_the_way.map(|gate| (gate.name.clone(), gate.blockers.clone())),
         ))
     }
 

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use covenant_agent::xa::Tag;
-use covenant_rules::{Floor, Lineage};
+use covenant_rules::{Decision, Floor, Lineage};
 use serde::{Deserialize, Serialize};
 
 use super::reader::REPLACED;
 use super::{Error, Reader};
 use crate::Database;
 use crate::connection::Connection;
+use crate::prepared::Prepared;
 
 /// A query for PostgreSQL, and the same for MySQL and MariaDB.
 type Both<'a> = [&'a str; 2];
@@ -386,6 +387,20 @@ pub async fn adopt_recovered(
     (stamp, seed): (i64, u128),
     (former, mark): (Lineage, Floor),
 ) -> Result<(), Error> {
+    // U4: the point may have caught a branch that changed nothing before its rollback. No agent will look at it again.
+    let roll_back = async {
+        let mut connection = database.connect().await?;
+        for one in connection.all_prepared().await? {
+            if let (Prepared::Branch(id), Connection::Postgres(_)) = (one, &connection)
+                && (id.branch.log, id.tag) == (former, Tag::of(name))
+            {
+                connection.finish(Decision::Abort, &id).await?;
+            }
+        }
+        connection.close().await;
+        Ok(())
+    };
+    (roll_back.await).map_err(|error| Error::Database(name.to_owned(), error))?;
     let except = format!("AND bits <> {stamp}");
     part(name, database, (stamp, seed), (former, mark), &except).await
 }

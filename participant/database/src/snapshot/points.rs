@@ -42,6 +42,8 @@ pub enum Recovered {
     Early,
     /// It is at the point.
     There,
+    /// It is at the point, and an earlier restore has given it a new identity.
+    Adopted,
     /// It has the point's end.
     Late,
     /// It was at the point, and an agent has worked with it since.
@@ -103,7 +105,7 @@ impl Marker {
             .map_err(|error| Error::Database(name.to_owned(), error))
     }
 
-    /// Records a point, waits until its second has passed, and marks its end. Call it in
+    /// Records a point, and waits until its second has passed. Call it and [`Marker::end`] in
     /// [`Holder::during_hold`](super::Holder::during_hold). `label` names the restore point.
     ///
     /// # Errors
@@ -136,17 +138,30 @@ impl Marker {
             tokio::time::sleep(Duration::from_millis(time_ms + 1_000 - now)).await;
             now = number(connection, ask).await?;
         }
-        let prefix = connection.prefix();
-        let end = format!(
-            "UPDATE {prefix}mark SET bits = 0, log_position = {time_ms} WHERE bits = {stamp} AND tag LIKE 's%'"
-        );
-        connection.execute(&end).await?;
         Ok(Some(Point {
             restore_point,
             position,
             time_ms,
-            stored_ms: newest(connection, "t%").await?,
+            stored_ms: 0,
         }))
+    }
+
+    /// Marks the point's end. Call it when all databases have their points, because several may share a server.
+    ///
+    /// # Errors
+    /// If a statement fails.
+    pub async fn end(&mut self, stamp: i64, point: Point) -> Result<Point, Error> {
+        let (prefix, time) = (self.connection.prefix(), point.time_ms);
+        let end = async {
+            let replace = format!(
+                "UPDATE {prefix}mark SET bits = 0, log_position = {time} WHERE bits = {stamp} AND tag LIKE 's%'"
+            );
+            self.connection.execute(&replace).await?;
+            let stored_ms = newest(&mut self.connection, "t%").await?;
+            Ok(Point { stored_ms, ..point })
+        };
+        end.await
+            .map_err(|error| Error::Database(self.name.clone(), error))
     }
 
     /// Logs out, which a program that is about to exit should wait for.
@@ -168,8 +183,14 @@ impl Reader {
         let compare = async {
             let has_end = newest(connection, &tag).await? >= point.time_ms;
             let is_used = newest(connection, "t%").await? > point.stored_ms;
+            let joined = format!(
+                "SELECT 1 FROM {}mark WHERE incarnation > 0 LIMIT 1",
+                connection.prefix()
+            );
+            let is_adopted = connection.rows(&joined).await?.is_empty();
             Ok(match has_stamp(connection, stamp).await? {
                 true if is_used => Recovered::Used,
+                true if is_adopted => Recovered::Adopted,
                 true => Recovered::There,
                 false if has_end => Recovered::Late,
                 false => Recovered::Early,

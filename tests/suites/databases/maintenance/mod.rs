@@ -26,6 +26,9 @@ const PACE: Duration = Duration::from_millis(100);
 
 const BINLOG: &[&str] = &["log-bin=bin", "binlog-format=ROW", "server-id=1"];
 
+const FOREIGN_PREPARE: &str =
+    "XA START 'x'; INSERT INTO moves VALUES ('old'); XA END 'x'; XA PREPARE 'x'; XA ROLLBACK 'x'";
+
 async fn bank(setup: Setup<'_>) -> Result<Databases> {
     let site = setup.start().await?;
     let accounts = Vec::from_iter((0..=CALLERS).map(|id| format!("({id}, 0)"))).join(", ");
@@ -115,7 +118,10 @@ impl Load {
                 for number in (0..).take_while(|_| !seen.is_stopped.load(Ordering::SeqCst)) {
                     let (name, began) = (format!("t{run}-{account}-{number}"), Instant::now());
                     if transfer(name.clone(), account, seen.clone()).await {
-                        seen.done.lock().unwrap().push((name, began.elapsed()));
+                        seen.done
+                            .lock()
+                            .expect("no caller panics")
+                            .push((name, began.elapsed()));
                     }
                     tokio::time::sleep(pace + pace * account as u32 / 8).await;
                 }
@@ -126,7 +132,7 @@ impl Load {
     }
 
     fn done(&self) -> Vec<(String, Duration)> {
-        self.seen.done.lock().unwrap().clone()
+        self.seen.done.lock().expect("no caller panics").clone()
     }
 
     async fn advances(&self) -> Result<()> {

@@ -69,12 +69,6 @@ impl Backup {
         Ok((orders, stock))
     }
 
-    /// The text of a time, as both servers' tools take it.
-    fn time(point: &Value, later_ms: u64) -> String {
-        let time = covenant_kit::parse::time_text(point["time_ms"].as_u64().unwrap() + later_ms);
-        time[..19].replace('T', " ")
-    }
-
     async fn recover_orders(&self, site: &Databases, orders: &Database, target: Target) -> Result<()> {
         let (point, data) = (
             self.shown.row("points", "name=orders")?,
@@ -86,8 +80,11 @@ impl Backup {
         );
         let wanted = match target {
             Target::Page => named.to_owned(),
-            Target::Time(0) => format!("recovery_target_time = '{}+00'", Self::time(point, 0)),
-            Target::Time(_) => format!("recovery_target_time = '{}.999+00'", Self::time(point, 0)),
+            Target::Time(0) => format!("recovery_target_time = '{}'", point.text("time")?),
+            Target::Time(_) => format!(
+                "recovery_target_time = '{}'",
+                point.text("time")?.replace('+', ".999+")
+            ),
             Target::BaseBackup => "recovery_target = immediate".into(),
             Target::End => String::new(),
         };
@@ -118,11 +115,16 @@ impl Backup {
         let (script, stop) = (block("mariadb-binlog")?, r#"--stop-position="$POSITION""#);
         let wanted = match target {
             Target::Page => stop.to_owned(),
-            Target::Time(later) => format!("--stop-datetime='{}'", Self::time(point, later)),
+            Target::Time(0) => format!("--stop-datetime='{}'", point.text("time")?.replace("+00", "")),
+            Target::Time(later) => {
+                let end =
+                    covenant_kit::parse::time_text(point["time_ms"].as_u64().context("no time")? + later);
+                format!("--stop-datetime='{}'", end[..19].replace('T', " "))
+            }
             Target::BaseBackup => return Ok(()),
             Target::End => String::new(),
         };
-        let replay = shell(script.lines().next().unwrap().replace(stop, &wanted)).env("TZ", "UTC");
+        let replay = shell(script.lines().next().context("no line")?.replace(stop, &wanted)).env("TZ", "UTC");
         let replay = replay
             .env("START", start[1])
             .env("POSITION", point.text("position")?);
@@ -131,7 +133,10 @@ impl Backup {
     }
 
     fn restore(&self, into: [&Database; 2]) -> Result<Cmd> {
-        let line = format!("{} -o json", block("mariadb-binlog")?.lines().last().unwrap());
+        let line = format!(
+            "{} -o json",
+            block("mariadb-binlog")?.lines().last().context("no line")?
+        );
         Ok(shell(line)
             .env("COVENANT_DATABASES", urls(into))
             .dir(&self.directory))
@@ -214,7 +219,7 @@ async fn n11_a_database_that_stopped_early_or_late_or_was_used_is_named() -> Res
         .await?;
     (backup.restore([&orders, &stock])?.exits(1).await?).says(&["run the command again"])?;
     lock.run("ROLLBACK").await?;
-    backup.restore([&orders, &stock])?.exits(0).await?;
+    (backup.restore([&orders, &stock])?.exits(0).await?).says(&["an earlier restore has taken orders"])?;
     let copy = started(&backup.directory.join("c1"), orders, stock).await?;
     prepared(&copy, "after").await?.execute().await?.is("COMMITTED")?;
     for database in copy.both() {
@@ -237,8 +242,72 @@ async fn n11_a_database_that_stopped_early_or_late_or_was_used_is_named() -> Res
         "error.metadata.orders=used error.metadata.stock=used",
     )
     .await?;
+    let too_short = on(
+        &site,
+        covenant("backup --site --no-dumps --max-hold 1s --to none"),
+    );
+    too_short.exits(2).await?.says(&["3s or more"])?;
     let without_log = on(&copy, covenant("backup --site --no-dumps --to none"))
         .exits(1)
         .await?;
     without_log.says(&["stock: the server cannot be recovered to a point"])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn n11_a_restore_rolls_back_a_branch_that_changed_nothing() -> Result<()> {
+    let site = bank_with_logs().await?;
+    let load = Load::start(&site, PACE).await?;
+    let backup = Backup::take(&site, &load, "b").await?;
+    load.end(&site).await?;
+    let (orders, stock) = backup.recover(&site, [Target::Page; 2]).await?;
+    let reader = site.begin(Duration::from_secs(60))?.open(&orders).await?;
+    reader.prepare_without_proof().await?;
+    orders.run("BEGIN; PREPARE TRANSACTION 'foreign'").await?;
+    backup.restore([&orders, &stock])?.exits(0).await?;
+    assert_eq!(orders.prepared().await?, ["foreign"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_backup_in_format_2_opens() -> Result<()> {
+    let (directory, fixture) = (
+        scratch()?,
+        repository().join("tests/fixtures/site-backup-2.tar.gz"),
+    );
+    program("tar -xzf")
+        .arg(fixture)
+        .dir(directory.path())
+        .exits(0)
+        .await?;
+    let dry_run = || covenant("restore --from noon --dry-run").dir(directory.path());
+    let shown = dry_run().json(0).await?;
+    shown.row("points", "name=stock file=bin.000001")?;
+    dry_run()
+        .exits(0)
+        .await?
+        .prints(&[shown.row("points", "name=orders")?.text("restore_point")?])
+}
+
+#[cfg(feature = "long")]
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn n10_a_backup_whose_quiet_point_breaks_leaves_no_file_and_releases_its_hold() -> Result<()> {
+        let site = bank_with_logs().await?;
+        let mut process = on(
+            &site,
+            covenant("backup --site --no-dumps --max-hold 5s --to broken"),
+        )
+        .spawn()?;
+        let stamped = "SELECT 1 FROM covenant_agent.mark WHERE tag LIKE 's%' AND bits <> 0";
+        eventually(async || has_rows(&site.orders, stamped).await).await?;
+        site.stock.run(FOREIGN_PREPARE).await?;
+        (process.finished(WAIT_LIMIT).await?.exits(7)?).says(&["another program"])?;
+        ensure!(!site.directory().join("broken").exists());
+        let began = Instant::now();
+        prepared(&site, "after").await?.execute().await?.is("COMMITTED")?;
+        ensure!(began.elapsed() < Duration::from_secs(2), "the hold went on");
+        Ok(())
+    }
 }

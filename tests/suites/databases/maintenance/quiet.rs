@@ -97,11 +97,14 @@ async fn basic_u2_a_stuck_branch_is_named_and_nothing_is_run() -> Result<()> {
     assert_eq!(load.end(&site).await?, 0, "aborted runs");
 
     // A branch that has its proof could prepare at any moment, and no list shows it.
-    for database in site.both() {
+    for (database, words) in site
+        .both()
+        .into_iter()
+        .zip(["(1) are the session", "another session keeps a lock"])
+    {
         let mut open = site.begin(Duration::from_secs(60))?.open(database).await?;
         open.prove().await?;
-        let ran = quiet(&site, "--wait 1s").exits(6).await?;
-        ran.says(&[&format!("in {}, another session keeps a lock", database.name)])?;
+        (quiet(&site, "--wait 1s").exits(6).await?).says(&[&database.name, words])?;
     }
     Ok(())
 }
@@ -128,10 +131,15 @@ async fn basic_u4_it_ends_at_its_limit_and_with_a_frozen_or_dead_host_and_says_s
     held(&site, "--limit 60s").await?.kill()?;
     commits("killed").await?;
 
+    let process = held(&site, "orders --limit 60s").await?;
+    let reader = site.begin(Duration::from_secs(60))?.open(&site.orders).await?;
+    let reader = reader.prepare_without_proof().await?;
+    (release(&site, process).await?.exits(7)?).says(&["a branch without a proof has stayed prepared"])?;
+    site.orders.roll_back_manually(&reader).await?;
+
     // This one begins and ends between two looks.
     let process = held(&site, "stock --limit 60s").await?;
-    let other = "XA START 'x'; INSERT INTO moves VALUES ('old'); XA END 'x'; XA PREPARE 'x'; XA ROLLBACK 'x'";
-    site.stock.run(other).await?;
+    site.stock.run(FOREIGN_PREPARE).await?;
     (release(&site, process).await?.exits(7)?)
         .says(&["stock: another database of its server, or another program"])?;
     let process = held(&site, "orders --limit 60s").await?;
@@ -185,7 +193,11 @@ async fn a_command_keeps_its_output_and_its_failure_and_goes_on_after_its_text()
     );
 
     let empty = site.orders.another("empty").await?;
+    let ((address, _port), directory) = (covenant_tests::server::free_port()?, scratch()?);
+    let _pooler = covenant_tests::databases::start_pgbouncer(&site.orders, directory.path(), address).await?;
+    let pooled = format!("--database orders={}", site.orders.url_at(address));
     for (line, exit, words) in [
+        (&*pooled, 2, "a pooler that shares sessions"),
         ("-- false", 1, "false failed: exit status: 1"),
         ("--until never -- false", 1, "false failed"),
         ("-- no-such-program", 2, "no-such-program cannot be started"),

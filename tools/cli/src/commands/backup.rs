@@ -19,8 +19,8 @@ files.
 
 With --site, it creates a directory in the same way. That has the coordinator's log and a dump of each of its
 databases, all from one moment. It needs pg_dump, and mariadb-dump or mysqldump. With --no-dumps, it instead
-marks a point to which you can recover each database with its own tools, and commits wait for up to 2 s. See
-docs/operating/site-backups.md.
+marks a point to which you can recover each database with its own tools, and commits wait for up to 2 s. That needs
+the agents' rights in the databases. See docs/operating/site-backups.md.
 
 Exit codes:
   0   the backup was written

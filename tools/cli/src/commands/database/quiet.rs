@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use covenant_database::quiet::{self, Position, Quiet};
 use covenant_kit::table::{Table, column};
+use futures_util::future::try_join_all;
 use memchr::memmem;
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,6 +15,7 @@ use tokio::sync::Notify;
 
 use super::{Databases, FileArgs};
 use crate::exit::{Exit, Failure};
+use crate::holds::refuse_pooler;
 use crate::output::{Output, say};
 use crate::parse::duration;
 use crate::progress::Progress;
@@ -60,7 +62,7 @@ pub(crate) struct Args {
     databases: Vec<String>,
     #[command(flatten)]
     file: FileArgs,
-    /// How long to try to get quiet. The applications go on meanwhile.
+    /// How long to try to get quiet. Each try delays the applications briefly.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = |text: &str| at_most(text, MAX_WAIT))]
     wait: Duration,
     /// The longest time for which the databases stay quiet; at most 60s. Keep it below the applications' lock timeout.
@@ -138,6 +140,7 @@ pub(crate) async fn begin(
     }
     let named = names.iter().map(|name| Ok((*name, databases.get(name)?)));
     let (named, progress) = (named.collect::<Result<Vec<_>, Failure>>()?, Progress::default());
+    try_join_all(named.iter().map(|(name, database)| refuse_pooler(name, database))).await?;
     progress.show("waiting for the prepared branches to end");
     Quiet::begin(named, patience).await.map_err(failed)
 }
@@ -203,9 +206,11 @@ pub(crate) fn failed(error: quiet::Error) -> Failure {
         }
         quiet::Error::Busy(databases) => {
             let describe = |(name, ids): &(String, Vec<String>)| match ids.len() {
-                0 => format!("in {name}, another session keeps a lock on the table of proofs"),
+                0 => format!(
+                    "in {name}, another session keeps a lock on the table of proofs, as a second quiet point does"
+                ),
                 count => format!(
-                    "{name} has {count} prepared: {}",
+                    "in {name}, the transactions in the way ({count}) are {}",
                     ids[..count.min(MAX_NAMED)].join(", ")
                 ),
             };

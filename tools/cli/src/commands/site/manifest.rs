@@ -155,6 +155,9 @@ impl Manifest {
             return Err(damaged(&path, "a newer version of Covenant wrote it"));
         }
         let manifest: Self = serde_json::from_value(value).map_err(|why| damaged(&path, why))?;
+        if manifest.format == WITH_POINTS && manifest.points.is_empty() {
+            return Err(damaged(&path, "it has no points, so it was changed"));
+        }
         manifest.check(directory).map(|()| manifest)
     }
 

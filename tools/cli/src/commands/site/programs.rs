@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use covenant_database::Database;
-use covenant_database::snapshot::{self, Reader};
+use covenant_database::snapshot::Reader;
 use covenant_kit::child;
 use futures_util::future::OptionFuture;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
 
 use crate::exit::{Exit, Failure};
-use crate::holds::failed;
+use crate::holds::{failed, refuse_pooler};
 use crate::output::say;
 
 pub(super) const POSTGRES: &str = "PostgreSQL";
@@ -27,12 +27,7 @@ const SYSTEM_ROOTS: u32 = 16;
 
 /// Connects to a database on which a program will work.
 pub(super) async fn connect(name: &str, database: &Database) -> Result<Reader, Failure> {
-    let is_shared = database.shares_sessions().await;
-    if is_shared.map_err(|error| failed(snapshot::Error::Database(name.into(), error)))? {
-        let why = "the URL leads to a pooler that shares sessions, where the settings of pg_dump and pg_restore would break \
-            the queries of other clients; give the address of the server itself, or of a pool in session mode";
-        return Err(Failure::usage("DATABASE_URL", format!("{name}: {why}")));
-    }
+    refuse_pooler(name, database).await?;
     Reader::connect(name, database).await.map_err(failed)
 }
 
