@@ -214,7 +214,7 @@ pub(super) async fn privileges(connection: &mut Conn, is_new: bool) -> Result<Ve
 }
 
 /// The login's account, the same in the spelling of GRANT, and the schema.
-pub(super) async fn names(connection: &mut Conn) -> Result<(String, String, String), Error> {
+pub(crate) async fn names(connection: &mut Conn) -> Result<(String, String, String), Error> {
     let names = connection
         .query_first("SELECT CURRENT_USER(), DATABASE()")
         .await?;

@@ -18,7 +18,7 @@ use crate::prepared::Prepared;
 use crate::reads::{Listed, Proofs, START};
 use crate::{Error, Problem};
 pub(crate) use address::Address;
-pub(crate) use check::{check, check_again, rights_on_waits};
+pub(crate) use check::{check, check_again, names, rights_on_waits};
 pub(crate) use dumps::{check_sees_all, unmet};
 pub(crate) use link::Link;
 pub(crate) use waits::Waits;

@@ -10,7 +10,7 @@ use super::reader::has_stamp;
 use super::{Error, Reader};
 use crate::connection::Connection;
 use crate::position::{self, Position};
-use crate::{Database, Problem};
+use crate::{Database, Problem, mysql};
 
 /// Both give whole milliseconds of the clock that dates commits.
 const POSTGRES_NOW: &str = "SELECT floor(extract(epoch FROM clock_timestamp()) * 1000)::int8";
@@ -88,9 +88,13 @@ impl Marker {
             } else {
                 // Otherwise an hour is ambiguous when summer time ends.
                 connection.execute("SET time_zone = '+00:00'").await?;
-                if position::read(&mut connection).await?.file.is_none() {
-                    let grant = "GRANT REPLICATION CLIENT ON *.* TO the_user";
-                    warning = lacks("the user may not see the binary log's position", grant);
+                let position = position::read(&mut connection).await?;
+                if let (None, Connection::MySql(link)) = (position.file, &mut connection) {
+                    let grant = format!(
+                        "GRANT REPLICATION CLIENT ON *.* TO {}",
+                        mysql::names(link).await?.1
+                    );
+                    warning = lacks("the user may not see the binary log's position", &grant);
                 }
             }
             Ok(Self {

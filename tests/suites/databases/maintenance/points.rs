@@ -146,10 +146,6 @@ impl Backup {
 async fn bank_with_logs() -> Result<Databases> {
     let site = bank(KEEPS_LOGS).await?;
     let grant = "GRANT EXECUTE ON FUNCTION pg_create_restore_point TO app";
-    let ran = on(&site, covenant("backup --site --no-dumps --to unnamed"))
-        .exits(0)
-        .await?;
-    ran.says(&["orders: the role may not create a restore point", grant])?;
     site.orders.admin(grant).await.map(|()| site)
 }
 
@@ -266,6 +262,37 @@ async fn n11_a_restore_rolls_back_a_branch_that_changed_nothing() -> Result<()> 
     backup.restore([&orders, &stock])?.exits(0).await?;
     assert_eq!(orders.prepared().await?, ["foreign"]);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn basic_a_point_has_every_target_once_the_advised_rights_are_granted() -> Result<()> {
+    let site = bank(KEEPS_LOGS).await?;
+    let backup = |to| on(&site, covenant(format!("backup --site --no-dumps --to {to}")));
+    let warnings = backup("first").exits(0).await?.stderr;
+    for database in site.both() {
+        let own = warnings
+            .lines()
+            .find(|line| line.contains(&format!("warning: {}:", database.name)));
+        assert_eq!(
+            own.is_some(),
+            database.kind != covenant_tests::databases::Kind::Mariadb
+        );
+        if let Some((_, grant)) = own.and_then(|line| line.split_once("fix it with: ")) {
+            database.admin(grant).await?;
+        }
+    }
+    let shown = backup("second").json(0).await?;
+    contains(
+        shown.row("points", "name=orders")?.text("restore_point")?,
+        &["covenant-"],
+    )?;
+    let stock = shown.row("points", "name=stock file=bin.000001")?;
+    let next = format!("SHOW BINLOG EVENTS FROM {} LIMIT 1", stock.text("position")?);
+    has_rows(&site.stock, &next).await?;
+    let failure = on(&site, covenant("restore --from second --data-dir copy"))
+        .json(6)
+        .await?;
+    failure.has("error.metadata.orders=late error.metadata.stock=late")
 }
 
 #[tokio::test]
