@@ -38,6 +38,8 @@ const PASSING_BRANCH: Duration = Duration::from_secs(1);
 pub(super) struct Gate {
     pub(super) name: String,
     connection: Connection,
+    /// Whether its transaction is open.
+    is_closed: bool,
     /// The transactions that were in the way at the last look.
     pub(super) blockers: Vec<String>,
     /// How often the database has not got quiet behind the closed gate.
@@ -67,6 +69,7 @@ impl Gate {
             Ok(Self {
                 name: name.to_owned(),
                 connection,
+                is_closed: false,
                 blockers: Vec::new(),
                 failures: 0,
                 oldest: stored.saturating_sub(MAX_DURATION_MS),
@@ -121,13 +124,13 @@ impl Gate {
     /// Closes the gate, and returns whether the database got quiet in time. If not, it must be opened again.
     pub(super) async fn close(&mut self, until: Instant) -> Result<bool, Error> {
         let close = async {
-            let is_closed = self.lock(until).await?;
+            self.is_closed = self.lock(until).await?;
             loop {
                 self.blockers = self.list().await?;
-                if is_closed && self.blockers.is_empty() && self.is_drained().await? {
+                if self.is_closed && self.blockers.is_empty() && self.is_drained().await? {
                     return Ok(true);
                 }
-                if !is_closed || Instant::now() >= until {
+                if !self.is_closed || Instant::now() >= until {
                     self.failures += 1;
                     return Ok(false);
                 }
@@ -187,8 +190,8 @@ impl Gate {
 
     pub(super) async fn open(&mut self) -> Result<(), Error> {
         let end = match self.connection {
-            // Without a transaction, PostgreSQL would log a warning.
-            Connection::Postgres(_) => "BEGIN; ROLLBACK".into(),
+            _ if !std::mem::take(&mut self.is_closed) => return Ok(()),
+            Connection::Postgres(_) => "ROLLBACK".into(),
             Connection::MySql(_) => format!("ROLLBACK{}", mysql::RESET),
         };
         let ended = self.connection.execute(&end).await;

@@ -170,7 +170,10 @@ impl Marker {
 
     /// Logs out, which a program that is about to exit should wait for.
     pub async fn close(self) {
-        self.connection.close().await;
+        // PostgreSQL has no transaction to end, and would log a warning.
+        if let Connection::MySql(_) = self.connection {
+            self.connection.close().await;
+        }
     }
 }
 
