@@ -224,7 +224,9 @@ async fn database(name: &str, address: &Address) -> Checked {
             None => refused(error),
         })?;
     let texts = |is_refused: bool| {
-        let problems = checked.problems.iter().filter(|one| one.refused == is_refused);
+        // Every MariaDB has this warning and no setting ends it, so no configuration could come out clean.
+        let problems = checked.problems.iter().filter(|one| one.code != "metadata_locks");
+        let problems = problems.filter(|one| one.refused == is_refused);
         Vec::from_iter(problems.map(|one| format!("{}: {}. Fix: {}", one.what, one.why, one.fix)))
     };
     match &texts(true)[..] {
