@@ -314,9 +314,9 @@ impl Inner {
         }
         let inner = Arc::clone(self);
         let write = move || {
-            let queued = inner
-                .durable()
-                .and_then(|mut durable| inner.checkpoint(&mut durable));
+            // `Inner::durable` could start a successor, which a close that is waiting for this thread would miss.
+            let mut durable = lock(&inner.durable);
+            let queued = (inner.catch_up(&mut durable)).and_then(|()| inner.checkpoint(&mut durable));
             if let Err(error) = queued {
                 tracing::warn!(%error, "no checkpoint was written; the log stays as it is");
             }
