@@ -69,6 +69,29 @@ pub(crate) async fn describe(connection: &mut Connection) -> Result<(String, Lin
     )))
 }
 
+/// The tag of an agent's row for stamps.
+pub(crate) fn stamp_tag(agent: Tag) -> String {
+    format!("s{:.11}", agent.to_string())
+}
+
+/// When any agent last stored its marks, by its coordinator's clock. It is 0 if none has.
+pub(crate) async fn last_stored(connection: &mut Connection) -> Result<UnixMillis, Error> {
+    latest_time(connection, "t%").await
+}
+
+/// The latest time in the rows whose tag is like this pattern.
+pub(crate) async fn latest_time(connection: &mut Connection, tags: &str) -> Result<UnixMillis, Error> {
+    let prefix = connection.prefix();
+    let read = format!("SELECT coalesce(max(log_position), 0) FROM {prefix}mark WHERE tag LIKE '{tags}'");
+    read_time(connection, &read).await
+}
+
+/// Runs a query that gives one time, in milliseconds.
+pub(crate) async fn read_time(connection: &mut Connection, query: &str) -> Result<UnixMillis, Error> {
+    let text = connection.rows(query).await?.concat().concat();
+    (text.parse()).map_err(|_| Error::Statement(format!("{text:?} is no time")))
+}
+
 impl Tables {
     pub(crate) fn ids(self, branches: &[BranchId]) -> Vec<XaId> {
         let id = |branch: &BranchId| XaId {
@@ -214,9 +237,10 @@ impl Tables {
 
     /// Writes the stamp of a snapshot into a third row, for the same reasons as [`Tables::clock_tag`].
     pub(crate) async fn stamp(self, connection: &mut Connection, stamp: i64) -> Result<(), Error> {
-        let (prefix, [tag, log], or_else) = (connection.prefix(), self.key_values(), or_else(connection));
+        let (prefix, tag, or_else) = (connection.prefix(), stamp_tag(self.tag), or_else(connection));
+        let log = self.log.0;
         let write = format!(
-            "INSERT INTO {prefix}mark (tag, log, incarnation, bits) VALUES ('s{tag:.11}', '{log}', 0, {stamp}) \
+            "INSERT INTO {prefix}mark (tag, log, incarnation, bits) VALUES ('{tag}', '{log:032x}', 0, {stamp}) \
              {or_else} bits = {stamp}"
         );
         connection.execute(&write).await

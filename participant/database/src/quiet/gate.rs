@@ -12,7 +12,7 @@ use tokio_postgres::error::SqlState;
 use super::{Error, LOOK_PERIOD, Position};
 use crate::connection::{Connection, in_time};
 use crate::prepared::Prepared;
-use crate::{Database, mysql, position, postgres};
+use crate::{Database, mysql, position, postgres, tables};
 
 /// After this silence, the server ends the session. That is sooner than the default lock timeout of a waiting branch.
 const MAX_SILENCE: Duration = Duration::from_secs(2);
@@ -54,9 +54,7 @@ impl Gate {
     pub(super) async fn connect(name: &str, database: &Database) -> Result<Self, Error> {
         let connect = async {
             let mut connection = database.connect().await?;
-            let prefix = connection.prefix();
-            let probe = format!("SELECT max(log_position) FROM {prefix}mark WHERE tag LIKE 't%'");
-            let stored = connection.rows(&probe).await.map_err(|error| match error {
+            let stored = tables::last_stored(&mut connection).await.map_err(|error| match error {
                 crate::Error::Statement(why) => crate::Error::Statement(format!(
                     "{why}; the URL must lead to an agent's database, and its login needs the agent's rights"
                 )),
@@ -65,7 +63,6 @@ impl Gate {
             if let Connection::MySql(_) = connection {
                 connection.execute(MYSQL_SESSION).await?;
             }
-            let stored: u64 = stored.concat().concat().parse().unwrap_or(0);
             Ok(Self {
                 name: name.to_owned(),
                 connection,

@@ -10,6 +10,7 @@ use super::reader::has_stamp;
 use super::{Error, Reader};
 use crate::connection::Connection;
 use crate::position::{self, Position};
+use crate::tables::{last_stored, latest_time, read_time, stamp_tag};
 use crate::{Database, Problem, mysql};
 
 /// Both give whole milliseconds of the clock that dates commits.
@@ -135,12 +136,12 @@ impl Marker {
             Connection::Postgres(_) => POSTGRES_NOW,
             Connection::MySql(_) => MYSQL_NOW,
         };
-        let mut now = number(connection, ask).await?;
+        let mut now = read_time(connection, ask).await?;
         let time_ms = (now / 1_000 + 1) * 1_000;
         // Some tools stop before the second that they are given, and some after it.
         while now < time_ms + 1_000 {
             tokio::time::sleep(Duration::from_millis(time_ms + 1_000 - now)).await;
-            now = number(connection, ask).await?;
+            now = read_time(connection, ask).await?;
         }
         Ok(Some(Point {
             restore_point,
@@ -161,7 +162,7 @@ impl Marker {
                 "UPDATE {prefix}mark SET bits = 0, log_position = {time} WHERE bits = {stamp} AND tag LIKE 's%'"
             );
             self.connection.execute(&replace).await?;
-            let stored_ms = newest(&mut self.connection, "t%").await?;
+            let stored_ms = last_stored(&mut self.connection).await?;
             Ok(Point { stored_ms, ..point })
         };
         end.await
@@ -183,13 +184,10 @@ impl Reader {
     /// # Errors
     /// If a statement fails, as in a database without the agent's tables.
     pub async fn compare_with(&mut self, stamp: i64, point: &Point) -> Result<Recovered, Error> {
-        let (tag, connection) = (
-            format!("s{:.11}", Tag::of(self.name()).to_string()),
-            &mut self.connection,
-        );
+        let (tag, connection) = (stamp_tag(Tag::of(self.name())), &mut self.connection);
         let compare = async {
-            let has_end = newest(connection, &tag).await? >= point.time_ms;
-            let is_used = newest(connection, "t%").await? > point.stored_ms;
+            let has_end = latest_time(connection, &tag).await? >= point.time_ms;
+            let is_used = last_stored(connection).await? > point.stored_ms;
             let joined = format!(
                 "SELECT 1 FROM {}mark WHERE incarnation > 0 LIMIT 1",
                 connection.prefix()
@@ -205,16 +203,4 @@ impl Reader {
         };
         compare.await.map_err(|error| self.failed(error))
     }
-}
-
-/// The latest time in the rows of marks whose tag is like this pattern.
-async fn newest(connection: &mut Connection, tags: &str) -> Result<UnixMillis, crate::Error> {
-    let prefix = connection.prefix();
-    let read = format!("SELECT coalesce(max(log_position), 0) FROM {prefix}mark WHERE tag LIKE '{tags}'");
-    number(connection, &read).await
-}
-
-async fn number(connection: &mut Connection, query: &str) -> Result<u64, crate::Error> {
-    let text = connection.rows(query).await?.concat().concat();
-    (text.parse()).map_err(|_| crate::Error::Statement(format!("{text:?} is no time")))
 }

@@ -58,7 +58,7 @@ impl Backup {
 
     /// Recovers both databases on new servers.
     async fn recover(&self, site: &Databases, [first, second]: [Target; 2]) -> Result<(Database, Database)> {
-        let (orders, stock) = Setup::default().servers().await?;
+        let (orders, stock) = KEEPS_LOGS.servers().await?;
         tokio::try_join!(orders.kill(), stock.kill())?;
         let copy = "cp -a postgres postgres.new; cp -a mariadb mariadb.new; mariadb-backup --no-defaults --prepare --target-dir mariadb.new";
         shell(copy).dir(&self.directory).exits(0).await?;
@@ -243,10 +243,26 @@ async fn n11_a_database_that_stopped_early_or_late_or_was_used_is_named() -> Res
         covenant("backup --site --no-dumps --max-hold 1s --to none"),
     );
     too_short.exits(2).await?.says(&["3s or more"])?;
-    let without_log = on(&copy, covenant("backup --site --no-dumps --to none"))
-        .exits(1)
-        .await?;
-    without_log.says(&["stock: the server cannot be recovered to a point"])
+    let plain = Setup::default().start().await?;
+    let without_log = on(&plain, covenant("backup --site --no-dumps --to none"));
+    (without_log.exits(1).await?).says(&["stock: the server cannot be recovered to a point"])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovered_site_is_backed_up_and_recovered_again() -> Result<()> {
+    let mut sites = vec![bank_with_logs().await?];
+    for generation in 0..2 {
+        let site = &sites[generation];
+        let load = Load::start(site, PACE).await?;
+        let backup = Backup::take(site, &load, "b").await?;
+        load.end(site).await?;
+        let (orders, stock) = backup.recover(site, [Target::Page; 2]).await?;
+        backup.restore([&orders, &stock])?.exits(0).await?;
+        let copy = started(&backup.directory.join("c1"), orders, stock).await?;
+        is_whole(&copy, &backup.before).await?;
+        sites.push(copy);
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
