@@ -60,6 +60,10 @@ type mysqlSession struct {
 	isOpen, isActive bool
 	// hasRow and hasFence say what the branch has in covenant_session.
 	hasRow, hasFence, hasTriedFence bool
+	// takesBlocks says that the announcement has shown the server to be MariaDB.
+	takesBlocks bool
+	// hasProof says that the check has inserted the proof.
+	hasProof bool
 	// mayBeLowered says that raise is due.
 	mayBeLowered bool
 	// failed is the first failed statement that counts, and that no rollback to a savepoint has undone.
@@ -140,17 +144,21 @@ func (m *mysqlSession) lower(ctx context.Context, l limits) error {
 	return m.run(ctx, m.lowering(l))
 }
 
-// raise takes back what was lowered, unless the application has set something else since.
-func (m *mysqlSession) raise(ctx context.Context) error {
-	if !m.mayBeLowered {
-		return nil
-	}
+// raising is the statement that takes back what was lowered, unless the application has set something else since.
+func raising() string {
 	var changes []string
 	for _, timeout := range myTimeouts {
 		now, own, ours := myVariables(timeout)
 		changes = append(changes, fmt.Sprintf("SESSION %s = CAST(IF(%s = %s, %s, %[2]s) AS UNSIGNED), %[3]s = NULL", timeout, now, ours, own))
 	}
-	err := m.run(ctx, "SET "+strings.Join(changes, ", "))
+	return "SET " + strings.Join(changes, ", ")
+}
+
+func (m *mysqlSession) raise(ctx context.Context) error {
+	if !m.mayBeLowered {
+		return nil
+	}
+	err := m.run(ctx, raising())
 	m.mayBeLowered = err != nil
 	return err
 }
@@ -185,7 +193,8 @@ func (m *mysqlSession) announce(ctx context.Context, l limits) (bool, *Error) {
 		}
 		result, err := m.lease.sql.ExecContext(ctx, "/*M! BEGIN NOT ATOMIC */ "+m.lowering(l)+" /*M! ; "+row(myNotedID)+"; END */")
 		if err == nil {
-			if count, _ := result.RowsAffected(); count == 0 { // This driver always knows it.
+			count, _ := result.RowsAffected() // This driver always knows it.
+			if m.takesBlocks = count > 0; !m.takesBlocks {
 				err = m.run(ctx, row("CONNECTION_ID()"))
 			}
 		}
@@ -237,14 +246,16 @@ func (m *mysqlSession) deleteRows(ctx context.Context) error {
 	}
 	// With a list of ids, MySQL scans the connection's rows and locks the gaps around them.
 	for _, id := range ids {
-		if err := m.atHome(ctx, func(home string) error {
-			table := tableIn(home, "session")
-			return m.run(ctx, "DELETE "+table+" FROM "+table+" FORCE INDEX (PRIMARY) WHERE connection_id = "+myOwnID+" AND xa_id = '"+id+"'")
-		}); err != nil {
+		if err := m.atHome(ctx, func(home string) error { return m.run(ctx, deleting(home, id)) }); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func deleting(home, id string) string {
+	table := tableIn(home, "session")
+	return "DELETE " + table + " FROM " + table + " FORCE INDEX (PRIMARY) WHERE connection_id = " + myOwnID + " AND xa_id = '" + id + "'"
 }
 
 func (m *mysqlSession) isolation(ctx context.Context) (level string, _ *Error) {
@@ -299,21 +310,6 @@ func (m *mysqlSession) endSavepoint(ctx context.Context, name string, undo bool)
 	return m.explainOwn(m.run(ctx, "RELEASE SAVEPOINT "+name))
 }
 
-// check fails if the branch does not hold all of its work, or cannot undo all of it.
-func (m *mysqlSession) check(ctx context.Context) *Error {
-	var lasting *Error
-	err := m.deleteRows(ctx)
-	for _, query := range []string{"SAVEPOINT covenant", "ROLLBACK TO covenant"} {
-		if err == nil {
-			err = m.run(ctx, query)
-		}
-	}
-	if err == nil {
-		lasting, err = m.checkTables(ctx)
-	}
-	return cmp.Or(lasting, m.failure(), m.explainOwn(err))
-}
-
 func (m *mysqlSession) endXA(ctx context.Context) error {
 	err := m.run(ctx, "XA END "+m.id().forMySQL())
 	m.isActive = err != nil
@@ -321,13 +317,17 @@ func (m *mysqlSession) endXA(ctx context.Context) error {
 }
 
 func (m *mysqlSession) prepare(ctx context.Context, _ bool) *Error {
-	if err := m.check(ctx); err != nil {
+	proof := fmt.Sprintf("SELECT %d, '%s'", m.transaction.deadline, m.id())
+	if err := m.check(ctx, proof); err != nil {
 		return err
 	}
 	if err := m.dropTemporaryTables(ctx); err != nil {
 		return err
 	}
-	err := m.insertMatching(ctx, "proof", fmt.Sprintf("SELECT %d, '%s'", m.transaction.deadline, m.id()), m.identity)
+	var err error
+	if !m.hasProof {
+		err = m.insertMatching(ctx, "proof", proof, m.identity)
+	}
 	if err == nil {
 		err = m.endXA(ctx)
 	}
@@ -338,8 +338,8 @@ func (m *mysqlSession) prepare(ctx context.Context, _ bool) *Error {
 	if err != nil {
 		return m.explainOwn(err)
 	}
-	isDetached := false
-	if err := m.lease.sql.QueryRowContext(ctx, myIsDetached).Scan(&isDetached); err != nil && !m.isServerError(err) {
+	isDetached, err := m.isDetached(ctx)
+	if err != nil && !m.isServerError(err) {
 		return m.explainOwn(err)
 	}
 	if !isDetached {
@@ -351,7 +351,7 @@ func (m *mysqlSession) prepare(ctx context.Context, _ bool) *Error {
 
 func (m *mysqlSession) commitAlone(ctx context.Context) *Error {
 	if m.transaction.limits().isAnnounced {
-		if err := m.check(ctx); err != nil {
+		if err := m.check(ctx, ""); err != nil {
 			return err
 		}
 	} else if err := m.deleteRows(ctx); err != nil {
@@ -381,8 +381,8 @@ func (m *mysqlSession) restore(ctx context.Context) error {
 			return err
 		}
 		if m.mayBePrepared = false; m.transaction.isGlobal.Load() {
-			lasting, err := m.checkTables(ctx)
-			if lasting != nil {
+			hasWarned, err := m.hasWarned(ctx)
+			if lasting := m.checkTables(ctx, hasWarned); lasting != nil {
 				_ = m.transaction.fail(lasting) // Run reports it.
 			}
 			if err != nil {

@@ -39,6 +39,12 @@ func matching(database, identity string) string {
 	return from + " WHERE LEFT(SHA2(CONCAT(seed, " + name + "), 256), 32) = '" + identity + "'"
 }
 
+// isElsewhere says that the error may come from looking for the agent's tables in another database.
+func isElsewhere(err error) bool {
+	own, _ := errors.AsType[*Error](err)
+	return own != nil && own.Code == "WRONG_DATABASE" || slices.Contains([]uint16{myNoTable, myNoSchema, 1044, 1142, 1143}, errorNumber(err))
+}
+
 // atHome runs a step on the agent's tables. If a tenant's database is selected, it runs it again in the agent's.
 func (m *mysqlSession) atHome(ctx context.Context, step func(database string) error) error {
 	known := m.pool.home
@@ -46,9 +52,7 @@ func (m *mysqlSession) atHome(ctx context.Context, step func(database string) er
 		return step(*name)
 	}
 	err := step("")
-	own, _ := errors.AsType[*Error](err)
-	isElsewhere := own != nil && own.Code == "WRONG_DATABASE" || slices.Contains([]uint16{myNoTable, myNoSchema, 1044, 1142, 1143}, errorNumber(err))
-	if !isElsewhere || !m.hasChosenDatabase(ctx) {
+	if !isElsewhere(err) || !m.hasChosenDatabase(ctx) {
 		return err
 	}
 	name := m.findHome(ctx)

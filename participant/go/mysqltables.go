@@ -78,18 +78,17 @@ func (k *keptStatements) suspect(ctx context.Context, conn *sql.Conn) (table str
 }
 
 // checkTables follows a rollback. It gives a partial effect if that could not undo all of the work.
-func (m *mysqlSession) checkTables(ctx context.Context) (*Error, error) {
-	hasWarned, err := m.hasWarned(ctx)
+func (m *mysqlSession) checkTables(ctx context.Context, hasWarned bool) *Error {
 	if !hasWarned {
-		return nil, err
+		return nil
 	}
 	switch table, isFound := m.statements.suspect(ctx, m.lease.sql); {
 	case !isFound:
-		return nil, err
+		return nil
 	case table != "":
-		return partial("NOT_TRANSACTIONAL", "the table %s in %s has no transactions, and beside a temporary table MariaDB does not tell whether it was changed. Nothing else has taken effect; use InnoDB", table, m.name), nil
+		return partial("NOT_TRANSACTIONAL", "the table %s in %s has no transactions, and beside a temporary table MariaDB does not tell whether it was changed. Nothing else has taken effect; use InnoDB", table, m.name)
 	}
-	return partial("NOT_TRANSACTIONAL", "the transaction changed a table in %s that has no transactions, such as one of MyISAM. That change has taken effect, and nothing else has; use InnoDB", m.name), nil
+	return partial("NOT_TRANSACTIONAL", "the transaction changed a table in %s that has no transactions, such as one of MyISAM. That change has taken effect, and nothing else has; use InnoDB", m.name)
 }
 
 // dropTemporaryTables follows the check. MariaDB writes to freed memory if one is dropped while the branch is prepared.
@@ -110,17 +109,22 @@ func (m *mysqlSession) dropTemporaryTables(ctx context.Context) *Error {
 	return nil
 }
 
-func (m *mysqlSession) hasWarned(ctx context.Context) (found bool, err error) {
+func (m *mysqlSession) hasWarned(ctx context.Context) (bool, error) {
 	// The driver does not tell whether there are warnings.
 	warnings, err := m.lease.sql.QueryContext(ctx, "SHOW WARNINGS")
 	if err != nil {
 		return false, err
 	}
+	found, err := readWarnings(warnings)
+	return found, cmp.Or(err, warnings.Close(), warnings.Err())
+}
+
+func readWarnings(warnings *sql.Rows) (found bool, err error) {
 	for err == nil && warnings.Next() {
 		var level, message string
 		var number int
 		err = warnings.Scan(&level, &number, &message)
 		found = found || number == myNotRolledBack
 	}
-	return found, cmp.Or(err, warnings.Close(), warnings.Err())
+	return found, err
 }
