@@ -12,6 +12,8 @@ import (
 const (
 	// renewalPause follows an answer, and a question that got none. It is short, because the coordinator's clock may be set.
 	renewalPause = 5 * time.Second
+	// renewalLead is how long before the end of that pause a use of the answer renews it in the background.
+	renewalLead = 2 * time.Second
 	// renewalTimeout is how long a renewal may take before the old answer is used.
 	renewalTimeout = time.Second
 	// guessTimeout is how long a transaction that may never need the coordinator waits for a first answer.
@@ -75,7 +77,7 @@ func (d *directory) guess(ctx context.Context, database string, wait time.Durati
 	known := d.known()
 	if old, isKnown, isDue := d.cached(known); isKnown {
 		if isDue {
-			go func() { _, _ = d.ask(context.Background(), known, renewalTimeout) }() // After a failure, the old answer stays.
+			go d.renew(known, old)
 		}
 		return old
 	}
@@ -129,9 +131,10 @@ func (d *directory) cached(database string) (old entry, isKnown, isDue bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	old, isKnown = d.entries[database]
-	if isDue = isKnown && time.Now().After(old.renewAt); isDue {
-		old.renewAt = time.Now().Add(renewalPause)
-		d.entries[database] = old
+	if isDue = isKnown && time.Until(old.renewAt) < renewalLead; isDue {
+		paused := old
+		paused.renewAt = time.Now().Add(renewalPause)
+		d.entries[database] = paused
 	}
 	return old, isKnown, isDue
 }
@@ -141,7 +144,10 @@ func (d *directory) lookUp(ctx context.Context, database string) (entry, *Error)
 	if !isKnown {
 		return d.ask(ctx, database, d.timeout)
 	}
-	if isDue {
+	if isDue && time.Now().Before(old.renewAt) {
+		// So no transaction of a busy application waits for the coordinator.
+		go d.renew(database, old)
+	} else if isDue {
 		if fresh, err := d.ask(ctx, database, renewalTimeout); err == nil {
 			return fresh, nil
 		}
@@ -149,7 +155,27 @@ func (d *directory) lookUp(ctx context.Context, database string) (entry, *Error)
 	return old, nil
 }
 
+// renew replaces only the old answer. If that was dropped meanwhile, the same cause may have outdated the new one.
+func (d *directory) renew(database string, old entry) {
+	fresh, err := d.fetch(context.Background(), database, renewalTimeout)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if err == nil && d.entries[database].received.Equal(old.received) {
+		d.entries[database] = fresh
+	}
+}
+
 func (d *directory) ask(ctx context.Context, database string, timeout time.Duration) (entry, *Error) {
+	fresh, err := d.fetch(ctx, database, timeout)
+	if err == nil {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.entries[database] = fresh
+	}
+	return fresh, err
+}
+
+func (d *directory) fetch(ctx context.Context, database string, timeout time.Duration) (entry, *Error) {
 	asking, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	answer, err := d.client.GetDatabase(asking, database)
@@ -161,17 +187,13 @@ func (d *directory) ask(ctx context.Context, database string, timeout time.Durat
 		return entry{}, newError(ErrAborted, "COORDINATOR_UNREACHABLE", "the coordinator could not be asked about %s, so nothing took effect: %v", database, err).from(ctx.Err())
 	}
 	now := time.Now()
-	fresh := entry{
+	return entry{
 		log:      hexOf(answer.GetLog().GetHigh(), answer.GetLog().GetLow()),
 		identity: hexOf(answer.GetIdentity().GetHigh(), answer.GetIdentity().GetLow()),
 		thenMs:   answer.GetNow().AsTime().UnixMilli(),
 		received: now,
 		renewAt:  now.Add(renewalPause),
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.entries[database] = fresh
-	return fresh, nil
+	}, nil
 }
 
 // lookUpIn asks again if the cached answer names another log than the transaction.
