@@ -10,6 +10,7 @@ import java.util.Locale;
 import java.util.Set;
 import java.util.regex.MatchResult;
 import java.util.regex.Pattern;
+import java.util.stream.Stream;
 
 /**
  * Finds a branch's changes to tables without transactions. MariaDB gives the same warning for them
@@ -24,6 +25,9 @@ final class LastingChanges {
       Pattern.compile(
           "(?i)\\bTEMPORARY[\\s*/]+TABLE\\b\\s*(?:IF\\s+(?:NOT\\s+)?EXISTS\\b\\s*)?"
               + ("(" + NAME + "(?:\\." + NAME + ")?)"));
+
+  /** This rollback undoes nothing, but gives the warning. */
+  private static final List<String> CHECK = List.of("SAVEPOINT covenant", "ROLLBACK TO covenant");
 
   /** An empty name says that this is MySQL, or that the session has had no temporary table. */
   private static final String SUSPECTS =
@@ -59,6 +63,26 @@ final class LastingChanges {
       if (characters <= MAX_CHARACTERS) {
         texts.add(sql);
       }
+    }
+  }
+
+  /** Fails the transaction with a partial effect, if a rollback could not undo everything. */
+  void check() throws SQLException {
+    runAndNote(CHECK);
+  }
+
+  /** The same in MariaDB, in one round trip with other statements. */
+  void checkInBlockAfter(List<String> first) throws SQLException {
+    runAndNote(List.of(MariadbBlocks.of(Stream.concat(first.stream(), CHECK.stream()).toList())));
+  }
+
+  private void runAndNote(List<String> statements) throws SQLException {
+    try (Statement statement = branch.lease.direct().createStatement()) {
+      statement.setEscapeProcessing(false);
+      for (String sql : statements) {
+        statement.execute(sql);
+      }
+      noteAfter(statement);
     }
   }
 

@@ -7,11 +7,10 @@ import java.sql.Connection;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.util.ArrayList;
 import java.util.Collections;
 import java.util.HexFormat;
-import java.util.LinkedHashSet;
 import java.util.List;
-import java.util.Set;
 import java.util.regex.Pattern;
 
 /**
@@ -23,32 +22,20 @@ import java.util.regex.Pattern;
 final class MysqlBranch extends Branch {
   private static final Pattern SHARE = Pattern.compile("share", Pattern.CASE_INSENSITIVE);
 
-  /**
-   * Newer releases of MariaDB set CONNECTION_ID() to 0 at a detached XA PREPARE, so a variable
-   * keeps the id.
-   */
-  private static final String NOTED_ID =
-      "/*M! @covenant_connection := GREATEST(CAST(IFNULL(@covenant_connection, 0) AS UNSIGNED),"
-          + " */ CONNECTION_ID() /*M! ) */";
-
-  private static final String OWN_ID =
-      "/*M! GREATEST(@covenant_connection, */ CONNECTION_ID() /*M! ) */";
-
   private final boolean isMariadb;
   private final MysqlTimeouts timeouts = new MysqlTimeouts(this);
   private final LastingChanges lastingChanges = new LastingChanges(this);
+  private final MysqlSessionRows sessionRows;
   private boolean isActive;
   private boolean isXa;
   private boolean hasMadeSessionReadOnly;
   private long executions;
   private boolean hasHadSavepoint;
 
-  /** The values of xa_id in this branch's rows of covenant_session. */
-  private final Set<String> sessionRows = new LinkedHashSet<>();
-
   MysqlBranch(Core core, CovenantDataSource source, Lease lease, boolean isMariadb) {
     super(core, source, lease);
     this.isMariadb = isMariadb;
+    this.sessionRows = new MysqlSessionRows(this, isMariadb);
     this.isXa = !state.isTest;
   }
 
@@ -93,14 +80,7 @@ final class MysqlBranch extends Branch {
     try {
       String lowering = timeouts.lowering(state.hasLockTimeout());
       if (state.isCoordinated() && !isReadOnly) {
-        // The agent reads this uncommitted row to learn whose session waits for a lock.
-        String row = "(" + NOTED_ID + ", '" + xaId() + "')";
-        MysqlHome.run(
-            this,
-            home ->
-                runBoth(
-                    lowering, "INSERT IGNORE INTO " + home.table("session") + " VALUES " + row));
-        sessionRows.add(xaId().toString());
+        sessionRows.insertAfter(lowering);
       } else {
         run(lowering);
       }
@@ -117,14 +97,6 @@ final class MysqlBranch extends Branch {
     return true;
   }
 
-  /** Only MariaDB takes two statements in one round trip, whatever the driver's settings are. */
-  private void runBoth(String first, String second) throws SQLException {
-    run(isMariadb ? "BEGIN NOT ATOMIC " + first + "; " + second + "; END" : first);
-    if (!isMariadb) {
-      run(second);
-    }
-  }
-
   /**
    * In MySQL, a rollback that undoes the announcement's row leaves a lock on the gap around it. Two
    * rows that are older than every savepoint keep the rows of other sessions out of that gap.
@@ -138,11 +110,7 @@ final class MysqlBranch extends Branch {
     hasHadSavepoint = true;
     try {
       if (!core.whole().log().equals(Global.NO_LOG)) {
-        List<String> fence = xaId().fence();
-        String rows = "(CONNECTION_ID(), '%s'), (CONNECTION_ID(), '%s')".formatted(fence.toArray());
-        MysqlHome.run(
-            this, home -> run("INSERT INTO " + home.table("session") + " VALUES " + rows));
-        sessionRows.addAll(fence);
+        sessionRows.insertFence();
       }
     } catch (SQLException e) {
       // A single-database transaction needs neither the table nor the right to write.
@@ -150,16 +118,6 @@ final class MysqlBranch extends Branch {
         throw explain(e);
       }
     }
-  }
-
-  /** It names only rows that exist, one at a time, because any other search would lock a gap. */
-  private void deleteSessionRows() throws SQLException {
-    for (String row : sessionRows) {
-      String delete =
-          "DELETE %1$s FROM %1$s FORCE INDEX (PRIMARY) WHERE connection_id = %2$s AND xa_id = '%3$s'";
-      MysqlHome.run(this, home -> run(delete.formatted(home.table("session"), OWN_ID, row)));
-    }
-    sessionRows.clear();
   }
 
   @Override
@@ -211,15 +169,24 @@ final class MysqlBranch extends Branch {
     return earlier[0];
   }
 
-  /** A partial effect matters more than a failed statement, so it is looked for first. */
-  private void check() throws SQLException {
+  /**
+   * A partial effect matters more than a failed statement, so it is looked for first. It returns
+   * whether it has also inserted the proof.
+   */
+  private boolean check(boolean mayProve) throws SQLException {
+    boolean hasProof;
     try {
-      checkTables();
+      hasProof = mayProve && checkTablesWithProof();
+      if (!hasProof) {
+        checkTables();
+      }
     } catch (SQLException e) {
       checkStatements();
       throw e;
     }
+    state.checkUnfailed();
     checkStatements();
+    return hasProof;
   }
 
   private void end() throws SQLException {
@@ -228,18 +195,44 @@ final class MysqlBranch extends Branch {
   }
 
   private void checkTables() throws SQLException {
-    deleteSessionRows();
-    try (Statement statement = lease.direct().createStatement()) {
-      statement.execute("SAVEPOINT covenant");
-      statement.execute("ROLLBACK TO covenant");
-      lastingChanges.noteAfter(statement);
+    if (isMariadb) {
+      MysqlHome.run(this, home -> checkInBlock(home, List.of()));
+    } else {
+      sessionRows.delete();
+      lastingChanges.check();
     }
-    state.checkUnfailed();
+  }
+
+  /**
+   * It returns false for a wrong database or a missing right. The single steps then find the
+   * agent's tables, or the error that matters most. The proof comes first, because a second DELETE
+   * of the session's row would lock a gap.
+   */
+  private boolean checkTablesWithProof() throws SQLException {
+    MysqlHome home = source.home;
+    try {
+      checkInBlock(
+          home,
+          List.of(home.matching(home.proof(xaId()), identity), MariadbBlocks.STOP_UNLESS_ONE_ROW));
+      return true;
+    } catch (SQLException e) {
+      if (e.getErrorCode() == MysqlErrors.SIGNALLED || MysqlHome.isElsewhere(e)) {
+        return false;
+      }
+      throw e;
+    }
+  }
+
+  private void checkInBlock(MysqlHome home, List<String> first) throws SQLException {
+    List<String> statements = new ArrayList<>(first);
+    statements.addAll(sessionRows.deletions(home));
+    lastingChanges.checkInBlockAfter(statements);
+    sessionRows.forget();
   }
 
   @Override
   void prepare(boolean always) throws SQLException {
-    check();
+    boolean hasProof = check(isMariadb && !isReadOnly);
     XaId xaId = xaId();
     if (isReadOnly && !always) {
       // The server has refused every write, and would refuse the proof too.
@@ -248,19 +241,16 @@ final class MysqlBranch extends Branch {
       return;
     }
     lastingChanges.dropTemporaryTables();
-    String proof = " SELECT " + xaId.deadline() + ", '" + xaId + "'";
-    MysqlHome.run(
-        this,
-        home -> home.runMatching(this, "INSERT INTO " + home.table("proof") + proof, identity));
+    if (!hasProof) {
+      MysqlHome.run(this, home -> home.runMatching(this, home.proof(xaId), identity));
+    }
     end();
     mayBePrepared = true;
     run(
         (isMariadb ? "SET STATEMENT pseudo_slave_mode = 1 FOR " : "")
             + "XA PREPARE "
             + xaId.forMysql());
-    // JDBC does not show the status flags of the server's answer.
-    String isAttached = isMariadb ? "@@in_transaction" : "NOT @@xa_detach_on_prepare";
-    if (!select("SELECT " + isAttached).equals("0")) {
+    if (isAttached()) {
       String why =
           "%s keeps a prepared transaction attached to its session, so a commit could be lost; use"
               + " MariaDB 10.11 or later, or MySQL 8.0.30 or later with xa_detach_on_prepare = ON";
@@ -269,12 +259,21 @@ final class MysqlBranch extends Branch {
     isOpen = false;
   }
 
+  /** It must ask, because JDBC does not show the status flags of the server's answer. */
+  private boolean isAttached() throws SQLException {
+    String answer =
+        isMariadb
+            ? timeouts.restoreAndSelect("@@in_transaction")
+            : select("SELECT NOT @@xa_detach_on_prepare");
+    return !answer.equals("0");
+  }
+
   @Override
   void commitAlone() throws SQLException, UnknownOutcomeException {
     if (state.isCoordinated()) {
-      check();
+      check(false);
     }
-    deleteSessionRows();
+    sessionRows.delete();
     if (isActive) {
       end();
     }
@@ -335,7 +334,7 @@ final class MysqlBranch extends Branch {
       return false;
     }
     try {
-      deleteSessionRows();
+      sessionRows.delete();
       end();
       run("XA COMMIT " + xaId().forMysql() + " ONE PHASE");
       isXa = false;

@@ -12,6 +12,7 @@ final class MysqlErrors {
   private static final int INTERRUPTED = 1317;
   static final int NO_SUCH_XID = 1397;
   static final int WRONG_XA_STATE = 1399;
+  static final int SIGNALLED = 1644;
   private static final Set<Integer> LOCKED = Set.of(1205, 3572);
   private static final Set<Integer> ROLLED_BACK = Set.of(1020, 1213, 1613, 1614, 3101);
   static final Set<Integer> NO_TABLE = Set.of(1046, 1146);

@@ -39,7 +39,7 @@ record MysqlHome(String name) {
     }
   }
 
-  private static boolean isElsewhere(Exception error) {
+  static boolean isElsewhere(Exception error) {
     return error instanceof SQLException sql
         ? MysqlErrors.NO_TABLE.contains(sql.getErrorCode())
             || MysqlErrors.DENIED.contains(sql.getErrorCode())
@@ -57,15 +57,24 @@ record MysqlHome(String name) {
     return (name == null ? "" : "`" + name.replace("`", "``") + "`.") + "covenant_" + table;
   }
 
-  /** Runs an INSERT or a SELECT that finds its row only with this identity. Null matches any. */
-  void runMatching(Branch branch, String sql, String identity) throws SQLException {
+  /** The statement that inserts a branch's proof, which {@link #matching} completes. */
+  String proof(XaId xaId) {
+    return "INSERT INTO " + table("proof") + " SELECT " + xaId.deadline() + ", '" + xaId + "'";
+  }
+
+  /** Makes an INSERT or a SELECT find its row only with this identity. Null matches any. */
+  String matching(String sql, String identity) {
     String database =
         name == null ? "DATABASE()" : "X'" + HexFormat.of().formatHex(name.getBytes(UTF_8)) + "'";
     String matches =
         " WHERE LEFT(SHA2(CONCAT(seed, %s), 256), 32) = '%s'".formatted(database, identity);
+    return sql + " FROM " + table("identity") + (identity == null ? "" : matches);
+  }
+
+  /** Runs such a statement, and throws if it finds no row. */
+  void runMatching(Branch branch, String sql, String identity) throws SQLException {
     try (Statement statement = branch.lease.direct().createStatement()) {
-      boolean hasRows =
-          statement.execute(sql + " FROM " + table("identity") + (identity == null ? "" : matches));
+      boolean hasRows = statement.execute(matching(sql, identity));
       if (hasRows ? !statement.getResultSet().next() : statement.getUpdateCount() != 1) {
         throw branch.wrongDatabase(null);
       }

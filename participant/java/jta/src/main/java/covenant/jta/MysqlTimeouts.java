@@ -1,6 +1,8 @@
 package covenant.jta;
 
+import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.sql.Statement;
 import java.util.List;
 import java.util.StringJoiner;
 
@@ -48,6 +50,18 @@ final class MysqlTimeouts {
     if (mayBeLowered) {
       branch.run(RESTORE);
       mayBeLowered = false;
+    }
+  }
+
+  /** Restores them in MariaDB, and reads a value in the same round trip. */
+  String restoreAndSelect(String value) throws SQLException {
+    try (Statement statement = branch.lease.direct().createStatement()) {
+      // MySQL's driver refuses a block in executeQuery.
+      statement.execute(MariadbBlocks.of(List.of(RESTORE, "SELECT " + value)));
+      mayBeLowered = false;
+      ResultSet row = statement.getResultSet();
+      row.next();
+      return row.getString(1);
     }
   }
 }
