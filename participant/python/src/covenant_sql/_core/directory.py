@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from concurrent.futures import Future
 from contextlib import suppress
+from contextvars import Context
 from typing import NamedTuple
 
 from covenant.v1.database_pb2 import GetDatabaseRequest, GetDatabaseResponse
@@ -19,6 +21,8 @@ from .formats import hex_of
 
 RENEWAL_PAUSE_S = 5.0
 """The pause after an answer, and after a question that got none. It is short, because the coordinator's clock may be set."""
+RENEWAL_AHEAD_S = 2.0
+"""An answer that is used this close to the end of that pause is renewed in the background."""
 RENEWAL_TIMEOUT_S = 1.0
 """How long a renewal may take before the old answer is used."""
 GUESS_TIMEOUT_S = 2.0
@@ -93,16 +97,35 @@ class Directory:
     async def look_up(self, io: Waiter, database: str, timeout: float) -> Entry:
         """Raises `SetupError` or `Aborted` if there is no answer."""
         if old := self._entries.get(database):
-            if time.monotonic() < self._renewals[database]:
+            left_s = self._renewals[database] - time.monotonic()
+            if left_s > RENEWAL_AHEAD_S:
                 return old
             self._renewals[database], timeout = time.monotonic() + RENEWAL_PAUSE_S, RENEWAL_TIMEOUT_S
-        request = GetDatabaseRequest(database=database)
+            if left_s > 0:
+                self._renew_in_background(database)
+                return old
         try:
-            answer = await self._link.ask(io, "DatabaseService/GetDatabase", request, GetDatabaseResponse, timeout)
+            return await self._ask(io, database, timeout)
         except CallError as error:
             if old:
                 return old
             raise _explained(database, error) from error
+
+    def _renew_in_background(self, database: str) -> None:
+        """Spares a busy application the wait. It uses a thread under asyncio too, because a task could outlive its loop."""
+
+        def renew() -> None:
+            with suppress(CallError):
+                block(self._ask(BLOCKING, database, RENEWAL_TIMEOUT_S))
+
+        # The interpreter would wait for a worker of `in_thread` when it exits. No thread can start by then.
+        with suppress(RuntimeError):
+            # The empty context keeps the thread out of the caller's transaction.
+            Context().run(threading.Thread(target=renew, name="covenant-renewal", daemon=True).start)
+
+    async def _ask(self, io: Waiter, database: str, timeout: float) -> Entry:
+        request = GetDatabaseRequest(database=database)
+        answer = await self._link.ask(io, "DatabaseService/GetDatabase", request, GetDatabaseResponse, timeout)
         log, identity = (hex_of(one.high, one.low) for one in (answer.log, answer.identity))
         entry = Entry(log, identity, answer.now.ToMilliseconds(), time.monotonic())
         self._renewals[database] = entry.received + RENEWAL_PAUSE_S
