@@ -255,6 +255,14 @@ impl Launch {
         }
     }
 
+    /// A copy without the arguments that begin with this text.
+    pub fn without(&self, start: &str) -> Self {
+        let mut copy = self.clone();
+        copy.arguments
+            .retain(|one| !one.to_string_lossy().starts_with(start));
+        copy
+    }
+
     /// Its command line, for a start that is expected to fail.
     pub fn command(&self) -> Result<Cmd> {
         let mut words = [self.inside.clone(), self.under.clone()].concat();

@@ -97,6 +97,8 @@ pub(crate) struct Agents {
     last_stream: u64,
     /// The known participants that an application has asked about as a database, even if no agent has reported.
     pub(crate) used: BTreeSet<Name>,
+    /// The roles of the agents that accept attestations (A26).
+    attesting: BTreeMap<Name, u32>,
     /// Transactions that were aborted because an agent found one of their branches past its deadline.
     pub(crate) sweep_aborts: u64,
 }
@@ -151,6 +153,18 @@ impl Agents {
              used with `covenant participant retire`"
         );
         Err(refusal::new(Code::ResourceExhausted, "BOUND_REACHED", why))
+    }
+
+    /// Notes what an agent has said with GetLog.
+    pub(crate) fn note_attesting(&mut self, name: &Name, role: Option<u32>) {
+        match role.filter(|_| self.attesting.len() < MAX_DATABASES || self.attesting.contains_key(name)) {
+            Some(role) => self.attesting.insert(name.clone(), role),
+            None => self.attesting.remove(name),
+        };
+    }
+
+    pub(crate) fn attesting(&self, name: &Name) -> Option<u32> {
+        self.attesting.get(name).copied()
     }
 
     /// Keeps the report of an XA resource, which has no stream.
@@ -221,6 +235,7 @@ impl Agents {
 
     pub(crate) fn retire(&mut self, name: &Name) {
         self.used.remove(name);
+        self.attesting.remove(name);
         let stream = self.entries.remove(name).and_then(|entry| entry.stream);
         end(stream, "an operator retired this database");
     }

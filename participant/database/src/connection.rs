@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use covenant_agent::attestation::{Judge, MAX_AGE_MS};
 use covenant_agent::xa::XaId;
 use covenant_rules::{Decision, Lineage};
 use mysql_async::prelude::Queryable;
@@ -24,6 +25,7 @@ pub struct Database {
     kind: Kind,
     pub(crate) reports_waits: bool,
     pub(crate) neighbours: Vec<Lineage>,
+    max_attestation_age: Duration,
 }
 
 enum Kind {
@@ -50,6 +52,7 @@ impl Database {
             kind,
             reports_waits: true,
             neighbours: Vec::new(),
+            max_attestation_age: Duration::ZERO,
         })
     }
 
@@ -85,6 +88,28 @@ impl Database {
             reports_waits,
             ..self
         }
+    }
+
+    /// Lets the agent of a PostgreSQL database vote without a look, if a library's attestation is at most so old (A26).
+    /// With zero, which is the default, it always looks. Anything above a second counts as a second.
+    #[must_use]
+    pub fn accepting_attestations(self, max_age: Duration) -> Self {
+        Self {
+            max_attestation_age: max_age.min(Duration::from_millis(MAX_AGE_MS)),
+            ..self
+        }
+    }
+
+    /// The judge for a session on this connection, unless the agent always looks.
+    pub(crate) async fn judge(&self, connection: &mut Connection) -> Result<Option<Judge>, Error> {
+        let max_age = self.max_attestation_age.as_millis() as u64;
+        if max_age == 0 || self.mysql().is_some() {
+            return Ok(None);
+        }
+        Ok(match &connection.rows(postgres::ATTESTED).await?.concat()[..] {
+            [role, server] => (role.parse().ok()).map(|role| Judge::new(max_age, role, server.clone())),
+            _ => None,
+        })
     }
 
     /// Connects, and lists what an agent would refuse or warn about. It changes nothing in the database.

@@ -5,6 +5,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use covenant_agent::attestation::ROLE_HEADER;
 use covenant_agent::progress::Release;
 use covenant_agent::xa::{self, XaId};
 use covenant_agent::{BranchId, Undecided, Verdict};
@@ -143,9 +144,17 @@ impl Coordinator {
     }
 
     pub(crate) async fn log(&self) -> Result<Log, Error> {
+        self.log_as(None).await
+    }
+
+    /// With a role, libraries are asked for attestations until the next call without one.
+    pub(crate) async fn log_as(&self, role: Option<u32>) -> Result<Log, Error> {
         let database = self.name.to_string();
         let ask = async {
-            let request = self.request(v1::GetLogRequest { database });
+            let mut request = self.request(v1::GetLogRequest { database });
+            if let Some(role) = role {
+                request.metadata_mut().insert(ROLE_HEADER, role.into());
+            }
             let response = self.service().get_log(request).await?;
             let lease = response.metadata().get(xa::LEASE_HEADER);
             let lease_ms = lease.and_then(|text| text.to_str().ok()?.parse().ok());

@@ -5,6 +5,7 @@ mod inventory;
 use std::time::Duration;
 
 use covenant_agent::BranchId;
+use covenant_agent::attestation::Judge;
 use covenant_agent::joining::{self, Holder, Joining, Steps};
 use covenant_agent::progress::{Coverage, Progress, Row, Stop};
 use covenant_agent::xa::{MAX_DURATION_MS, Tag};
@@ -45,6 +46,7 @@ pub(crate) struct Joined {
     pub(crate) connection: Connection,
     /// The server that the connection leads to.
     pub(crate) instance: Vec<Vec<String>>,
+    pub(crate) judge: Option<Judge>,
     pub(crate) stream: Stream,
 }
 
@@ -112,6 +114,7 @@ pub(crate) async fn join(
         former,
         originals,
         instance: connection.instance().await?,
+        judge: database.judge(&mut connection).await?,
         progress,
         max_silence: log.max_silence,
         has_other_logs: servers.has_other_logs,

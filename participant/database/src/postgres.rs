@@ -25,6 +25,10 @@ pub(crate) const DESCRIBE: &str = "SELECT 'PostgreSQL ' || split_part(current_se
 
 pub(crate) const INSTANCE: &str = "SELECT extract(epoch FROM pg_postmaster_start_time())";
 
+/// The agent's role, and the server and the database as a library's attestation spells them.
+pub(crate) const ATTESTED: &str = "SELECT oid, concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), \
+     current_database()) FROM pg_roles WHERE rolname = session_user";
+
 /// The proofs' table is nearly empty and full of dead rows, so its statistics would mislead the planner. A statement timeout
 /// would end a commit's wait for a synchronous standby, and the agent would acknowledge what the standby lacks.
 const SESSION: &str = "SET default_transaction_isolation = 'read committed'; SET enable_seqscan = off; SET jit = off; \

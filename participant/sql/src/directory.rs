@@ -1,9 +1,10 @@
 //! Asks the coordinator about databases, and caches its answers. They are the library's only wall clock.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use covenant_agent::attestation::ROLE_HEADER;
 use covenant_client::{Client, bounded, from_timestamp};
 use covenant_proto::v1::database_service_client::DatabaseServiceClient;
 use covenant_proto::v1::failure_service_client::FailureServiceClient;
@@ -23,6 +24,10 @@ const ABANDON_TIME: Duration = Duration::from_secs(10);
 /// The time from an answer, or a try to get one, to the next try. Transactions then soon follow a step of the coordinator's
 /// clock, and few of them wait for a coordinator that is down.
 const RENEW_PAUSE: Duration = Duration::from_secs(5);
+/// An answer that is used so soon before its renewal is renewed in the background, so a busy application never waits.
+const AHEAD: Duration = Duration::from_secs(2);
+/// How long a database is not asked for attestations after it has refused one.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
 /// The longest wait for a first answer, in a transaction that may never need it.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
 
@@ -31,6 +36,8 @@ const FIRST_WAIT: Duration = Duration::from_secs(2);
 pub(crate) struct Answer {
     pub(crate) log: Lineage,
     pub(crate) identity: u128,
+    /// The agent's role, if it accepts attestations.
+    role: Option<u32>,
     clock: u64,
     received: Instant,
     renew: Instant,
@@ -43,6 +50,19 @@ impl Answer {
     }
 }
 
+/// An agent that wants attestations.
+#[derive(Clone, Copy)]
+pub(crate) struct Asker {
+    pub(crate) role: u32,
+    answer: Answer,
+}
+
+impl Asker {
+    pub(crate) fn now(&self) -> u64 {
+        self.answer.now()
+    }
+}
+
 pub(crate) fn millis(duration: Duration) -> u64 {
     duration.as_millis().try_into().unwrap_or(u64::MAX)
 }
@@ -50,23 +70,28 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 /// The coordinator gave no answer in time.
 pub(crate) struct Unanswered;
 
+type Answers = Mutex<HashMap<String, Answer>>;
+
 /// The coordinator, and its answers for the configured databases.
 pub(crate) struct Directory {
     pub(crate) client: Client,
-    answers: Mutex<HashMap<String, Answer>>,
+    answers: Arc<Answers>,
     /// Until then, no transaction that can do without an answer waits for a first one.
     silent_until: Mutex<Option<Instant>>,
     /// When a failure of each database was last reported.
     reported: Mutex<HashMap<String, Instant>>,
+    /// When each database last refused the statement of an attestation.
+    refused: Mutex<HashMap<String, Instant>>,
 }
 
 impl Directory {
     pub(crate) fn new(client: Client) -> Self {
         Self {
             client,
-            answers: Mutex::default(),
+            answers: Arc::default(),
             silent_until: Mutex::default(),
             reported: Mutex::default(),
+            refused: Mutex::default(),
         }
     }
 
@@ -80,18 +105,44 @@ impl Directory {
         let now = Instant::now();
         let cached = self.answers().get_mut(name).map(|answer| {
             let before = *answer;
-            if answer.renew <= now {
+            if answer.renew <= now + AHEAD {
                 answer.renew = now + RENEW_PAUSE;
             }
             before
         });
         match cached.filter(|answer| log.is_none_or(|log| log == answer.log)) {
-            Some(answer) if now < answer.renew => Ok(answer),
+            Some(answer) if now + AHEAD < answer.renew => Ok(answer),
             Some(old) => {
-                let new = timeout(BRIEF_WAIT, Box::pin(self.ask(name, BRIEF_WAIT))).await;
-                Ok(new.ok().and_then(Result::ok).unwrap_or(old))
+                let (client, answers, name) = (self.client.clone(), self.answers.clone(), name.to_owned());
+                let new = Box::pin(async move {
+                    let new = timeout(BRIEF_WAIT, ask(&client, &answers, &name, BRIEF_WAIT)).await;
+                    new.ok().and_then(Result::ok)
+                });
+                if now < old.renew {
+                    tokio::spawn(new);
+                    return Ok(old);
+                }
+                Ok(new.await.unwrap_or(old))
             }
-            None => Box::pin(self.ask(name, wait)).await,
+            None => Box::pin(ask(&self.client, &self.answers, name, wait)).await,
+        }
+    }
+
+    /// The agent of this answer, if it wants attestations and the application may read them.
+    pub(crate) fn asker(&self, name: &str, answer: Answer) -> Option<Asker> {
+        let role = answer.role?;
+        let refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_paused = refused.get(name).is_some_and(|at| at.elapsed() < REFUSAL_PAUSE);
+        (!is_paused).then_some(Asker { role, answer })
+    }
+
+    pub(crate) fn note_refused_attestation(&self, database: &str) {
+        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        if refused.insert(database.to_owned(), Instant::now()).is_none() {
+            tracing::warn!(
+                database,
+                "each commit takes a round trip more; GRANT SELECT ON covenant_agent.mark to the application"
+            );
         }
     }
 
@@ -212,37 +263,41 @@ impl Directory {
         }))
     }
 
-    async fn ask(&self, name: &str, wait: Duration) -> Result<Answer, Error> {
-        let call = |channel, until| {
-            let database = name.to_owned();
-            let request = bounded(GetDatabaseRequest { database }, until);
-            async move { DatabaseServiceClient::new(channel).get_database(request).await }
-        };
-        let response = self.client.link().ask(wait, call).await;
-        let response = response.map_err(|error| failure(name, &error))?.into_inner();
-        let clock = response.now.as_ref().and_then(from_timestamp);
-        let (Some(log), Some(identity), Some(clock)) = (response.log, response.identity, clock) else {
-            return Err(Error::Setup(format!(
-                "the coordinator's description of {name} is incomplete; check its agent with `covenant status`"
-            )));
-        };
-        let received = Instant::now();
-        let answer = Answer {
-            log: Lineage(join(log.high, log.low)),
-            identity: join(identity.high, identity.low),
-            clock,
-            received,
-            renew: received + RENEW_PAUSE,
-        };
-        let mut answers = self.answers();
-        answers.retain(|_, other| other.log == answer.log);
-        answers.insert(name.to_owned(), answer);
-        Ok(answer)
-    }
-
     fn answers(&self) -> MutexGuard<'_, HashMap<String, Answer>> {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+async fn ask(client: &Client, answers: &Answers, name: &str, wait: Duration) -> Result<Answer, Error> {
+    let call = |channel, until| {
+        let database = name.to_owned();
+        let request = bounded(GetDatabaseRequest { database }, until);
+        async move { DatabaseServiceClient::new(channel).get_database(request).await }
+    };
+    let response = client.link().ask(wait, call).await;
+    let response = response.map_err(|error| failure(name, &error))?;
+    let role = response.metadata().get(ROLE_HEADER);
+    let role = role.and_then(|text| text.to_str().ok()?.parse().ok());
+    let response = response.into_inner();
+    let clock = response.now.as_ref().and_then(from_timestamp);
+    let (Some(log), Some(identity), Some(clock)) = (response.log, response.identity, clock) else {
+        return Err(Error::Setup(format!(
+            "the coordinator's description of {name} is incomplete; check its agent with `covenant status`"
+        )));
+    };
+    let received = Instant::now();
+    let answer = Answer {
+        log: Lineage(join(log.high, log.low)),
+        identity: join(identity.high, identity.low),
+        role,
+        clock,
+        received,
+        renew: received + RENEW_PAUSE,
+    };
+    let mut answers = answers.lock().unwrap_or_else(PoisonError::into_inner);
+    answers.retain(|_, other| other.log == answer.log);
+    answers.insert(name.to_owned(), answer);
+    Ok(answer)
 }
 
 pub(crate) fn join(high: u64, low: u64) -> u128 {

@@ -4,11 +4,13 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
+use covenant_agent::attestation::Attestation;
 use covenant_agent::xa::XaId;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::Error;
+use crate::directory::Asker;
 use crate::text::Text;
 
 /// The longest wait for a rollback. After it, the database's own timeouts and the agent's sweep do the rest.
@@ -23,6 +25,8 @@ pub(crate) struct Plan {
     pub(crate) id: XaId,
     /// The identity that the agent stored in the database. A global transaction always knows it.
     pub(crate) identity: Option<u128>,
+    /// The agent, if it wants an attestation of this branch.
+    pub(crate) asker: Option<Asker>,
     pub(crate) deadline: Option<Instant>,
     pub(crate) lock_timeout: Option<Duration>,
     pub(crate) is_global: bool,
@@ -118,7 +122,9 @@ pub(crate) enum Harm {
 
 /// How the preparation of a branch ended.
 pub(crate) enum Vote {
-    Prepared,
+    Prepared(Option<Attestation>),
+    /// The branch is prepared, but the application may not read what an attestation needs.
+    MayNotAttest,
     /// The branch only read, and has ended.
     ReadOnly,
     /// The branch only read, and stays open until the decision. It may hold locks, or have a notification waiting.

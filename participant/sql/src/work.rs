@@ -1,9 +1,11 @@
 //! Collects what a commit or a receipt names: prepared branches, operations and events.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use covenant_agent::BranchId;
+use covenant_agent::attestation::Attestation;
 use covenant_agent::xa::{
     MAX_LISTED_BRANCHES, MAX_LISTS_BYTES, read_list, with_early, with_key, with_tree, write_list,
 };
@@ -198,14 +200,26 @@ pub(crate) fn attach_key(parts: &mut [Branch], database: &str, key: &str, tree: 
 
 /// Asks for the answer as soon as the branches are visible, unless the lists have no room for that.
 pub(crate) fn attach_early(parts: &mut [Branch]) {
+    change_lists(parts, |_, list| with_early(list));
+}
+
+/// Adds each database's attestation to its list, unless the lists have no room for them all.
+pub(crate) fn attach_attestations(parts: &mut [Branch], attestations: &[(Arc<str>, Attestation)]) {
+    if !attestations.is_empty() {
+        change_lists(parts, |database, list| {
+            let own = attestations.iter().find(|(name, _)| **name == *database);
+            own.map_or_else(|| list.to_owned(), |(_, attestation)| attestation.add_to(list))
+        });
+    }
+}
+
+/// Changes all lists if they then still fit, and otherwise none.
+fn change_lists(parts: &mut [Branch], change: impl Fn(&str, &str) -> String) {
     let lists = Vec::from_iter(parts.iter_mut().filter(|part| is_branch_list(&part.operation)));
-    let early = Vec::from_iter(
-        lists
-            .iter()
-            .map(|part| with_early(&String::from_utf8_lossy(&part.operation))),
-    );
-    if early.iter().map(String::len).sum::<usize>() <= MAX_LISTS_BYTES {
-        for (part, list) in lists.into_iter().zip(early) {
+    let change = |part: &&mut Branch| change(&part.participant, &String::from_utf8_lossy(&part.operation));
+    let changed = Vec::from_iter(lists.iter().map(change));
+    if changed.iter().map(String::len).sum::<usize>() <= MAX_LISTS_BYTES {
+        for (part, list) in lists.into_iter().zip(changed) {
             part.operation = list.into();
         }
     }

@@ -9,6 +9,7 @@
 //!
 //! The driver, in `participant/database`, owns the clock, the SQL and the session. [`joining`] decides whether a
 //! session may begin, after an [`inventory`], and then [`progress`] decides what it may store and delete.
+//! [`attestation`] decides when a vote needs no look.
 //! The coordinator's side of the rules is here too: [`Verdict`], [`may_fence`], [`Abandoned`] and [`LostTail`].
 //! [`scan`] applies the same verdicts to XA resources, which have no agent.
 
@@ -16,6 +17,7 @@
 
 extern crate alloc;
 
+pub mod attestation;
 mod branch;
 mod event;
 mod fencing;

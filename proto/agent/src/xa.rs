@@ -35,7 +35,7 @@ const TREE_MARK: &str = " tree:";
 const KEY_MARK: &str = " key:";
 
 /// The last word of a list whose caller wants an early answer. It too comes only after [`TREE_MARK`].
-const EARLY_MARK: &str = " early";
+pub(crate) const EARLY_MARK: &str = " early";
 
 /// The header with which a coordinator tells a joining agent that it gives early answers.
 pub const EARLY_HEADER: &str = "covenant-early-answers";
@@ -71,6 +71,10 @@ impl Tag {
     pub fn of(name: &str) -> Self {
         let hash = Sha256::digest(name);
         Self(hash[..6].iter().fold(0, |tag, byte| tag << 8 | u64::from(*byte)))
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        hex(text, 12)?.try_into().ok().map(Self)
     }
 
     /// The 44 bits under which the database `own` stores what it has shared with `partner`.
@@ -147,7 +151,7 @@ impl XaId {
             deadline: millis(deadline)?,
             number: hex(number, 12)?.try_into().ok()?,
         };
-        let tag = Tag(hex(tag, 12)?.try_into().ok()?);
+        let tag = Tag::parse(tag)?;
         Some(Self { branch, tag })
     }
 
@@ -321,13 +325,13 @@ fn hex(text: &str, digits: usize) -> Option<u128> {
 }
 
 /// At most 13 digits, without a sign or a leading zero, so that each number has one spelling.
-fn millis(text: &str) -> Option<u64> {
+pub(crate) fn millis(text: &str) -> Option<u64> {
     let is_exact = text.len() <= 13 && text.starts_with(|first| matches!(first, '1'..='9'));
     text.parse().ok().filter(|_| is_exact)
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use alloc::string::ToString;
 
     use super::*;
@@ -335,12 +339,12 @@ mod tests {
     /// The libraries in other languages test the same lines.
     const VECTORS: &str = include_str!("../vectors.txt");
 
-    fn vector(name: &str) -> &'static str {
+    pub(crate) fn vector(name: &str) -> &'static str {
         let value = |line: &'static str| line.strip_prefix(name)?.strip_prefix(" = ");
         VECTORS.lines().find_map(value).unwrap()
     }
 
-    fn id() -> XaId {
+    pub(crate) fn id() -> XaId {
         let branch = BranchId {
             log: Lineage(hex(vector("log"), 32).unwrap()),
             transaction_id: TransactionId::new(vector("transaction_id")).unwrap(),

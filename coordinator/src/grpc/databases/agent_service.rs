@@ -3,6 +3,7 @@
 //! Each database has one stream, and a newer one replaces it. The result of a command is never refused for a full
 //! queue.
 
+use covenant_agent::attestation::ROLE_HEADER;
 use covenant_agent::xa::{Tag, XaId};
 use covenant_agent::{Undecided, Verdict};
 use covenant_codec::ids;
@@ -59,7 +60,10 @@ impl AgentService for AgentApi {
 
     async fn get_log(&self, request: Request<GetLogRequest>) -> Rpc<GetLogResponse> {
         let name = agent(&Peer::of(&request), &request.get_ref().database)?;
+        let role = request.metadata().get(ROLE_HEADER);
+        let role = role.and_then(|text| text.to_str().ok()?.parse().ok());
         let describe = move |driver: &mut Driver| {
+            driver.databases.agents.note_attesting(&name, role);
             driver
                 .databases
                 .losses

@@ -43,14 +43,21 @@ impl DatabaseService for DatabaseApi {
             let identity = driver
                 .identity(&name)
                 .ok_or_else(|| driver.databases.agents.unknown(&name))?;
+            let role = driver.databases.agents.attesting(&name);
             driver.databases.agents.used.insert(name);
-            Ok(GetDatabaseResponse {
+            let answer = GetDatabaseResponse {
                 log: Some(ids::lineage(driver.machine.lineage())),
                 identity: Some(ids::lineage(identity)),
                 now: Some(timestamp(unix_millis())),
-            })
+            };
+            Ok((answer, role))
         };
-        self.0.call(describe).await.map(Response::new)
+        let (answer, role) = self.0.call(describe).await?;
+        let mut response = Response::new(answer);
+        if let Some(role) = role {
+            (response.metadata_mut()).insert(covenant_agent::attestation::ROLE_HEADER, role.into());
+        }
+        Ok(response)
     }
 
     async fn release_branches(

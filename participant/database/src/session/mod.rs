@@ -3,6 +3,7 @@
 //! Its inputs, all in one `select`, are the coordinator's frames, the results of its own requests, the commands of
 //! operators and applications, and the timers for sweeps and retries. The loop never awaits anything else.
 
+mod attestations;
 mod commits;
 mod health;
 mod pool;
@@ -34,6 +35,7 @@ use crate::coordinator::{Coordinator, Log};
 use crate::joining::Joined;
 use crate::report::Reporter;
 use crate::{Database, Error};
+use attestations::Attestations;
 use commits::Commits;
 use pool::Pool;
 use progress::Writer;
@@ -65,7 +67,8 @@ enum Done {
     /// The proofs that no caller waits for are read now.
     ProofsDue,
     Scanned(Result<Scan, Error>),
-    Log(Result<Log, Error>),
+    /// When the question was sent, and its answer.
+    Log(Instant, Result<Log, Error>),
     Sent(Result<(), Error>),
     Ended(Error),
     Fetched(Xid, Result<Option<Vec<BranchId>>, Error>),
@@ -84,6 +87,9 @@ struct Session<'a> {
     /// The highest mark that a job wants promised.
     to_promise: Floor,
     commits: Commits,
+    attestations: Attestations,
+    /// The attempt whose attestation was accepted, while the machine takes its PREPARE.
+    attested: Option<Xid>,
     /// The lists from PREPARE. An attempt has one operation, so its COMMIT record has the same list. Each says whether its
     /// caller wants an early answer.
     lists: BTreeMap<Xid, (Vec<BranchId>, bool)>,
@@ -127,6 +133,8 @@ pub(crate) async fn run(
         to_promise: Floor::default(),
         // In MariaDB an OK proves nothing.
         commits: Commits::new(joined.stream.answers_early && database.mysql().is_none()),
+        attestations: Attestations::new(joined.judge),
+        attested: None,
         lists: BTreeMap::new(),
         fetching: BTreeSet::new(),
         unsent: Vec::new(),
@@ -184,7 +192,8 @@ impl<'a> Session<'a> {
                 _ = sweeps.tick(), if !self.is_asking_for_log => {
                     self.reporter.show_problem(self.work.health.problem().clone());
                     self.is_asking_for_log = true;
-                    self.start(coordinator.log().map(Done::Log));
+                    let (role, asked) = (self.attestations.role(), Instant::now());
+                    self.start(coordinator.log_as(role).map(move |log| Done::Log(asked, log)));
                 }
             }
         }
@@ -205,6 +214,7 @@ impl<'a> Session<'a> {
                         if let ToCoordinator::Vote(xid, Vote::No(_)) = &message {
                             self.lists.remove(xid);
                         }
+                        self.attestations.note_sent(&message);
                         self.unsent.push(frame::to_coordinator(&message));
                     }
                     Effect::Request(task, request) => {
@@ -273,23 +283,26 @@ impl<'a> Session<'a> {
                 let branches = xa::read_list(transaction_id.as_str(), &operation).unwrap_or_default();
                 self.lists
                     .insert(xid, (branches.clone(), xa::is_early(&operation)));
+                let stored = self.work.progress.stored();
+                self.attested = (self.attestations.accept(&operation, &branches, stored)).then_some(xid);
                 self.step(Event::Prepare {
                     xid,
                     transaction_id,
                     branches,
                 });
+                self.attested = None;
             }
-            ToParticipant::Commit(xid) => match self.lists.remove(&xid) {
-                None if self.fetching.insert(xid) => {
-                    self.start(
-                        self.work
-                            .committed_branches(xid)
-                            .map(move |list| Done::Fetched(xid, list)),
-                    );
+            ToParticipant::Commit(xid) => {
+                self.attestations.note_commit(xid);
+                match self.lists.remove(&xid) {
+                    None if self.fetching.insert(xid) => {
+                        let list = self.work.committed_branches(xid);
+                        self.start(list.map(move |list| Done::Fetched(xid, list)));
+                    }
+                    None => {}
+                    Some((branches, is_early)) => self.commit(xid, branches, is_early),
                 }
-                None => {}
-                Some((branches, is_early)) => self.commit(xid, branches, is_early),
-            },
+            }
             ToParticipant::Abort(xid) => {
                 self.lists.remove(&xid);
                 self.step(Event::Abort(xid));
@@ -343,12 +356,13 @@ impl<'a> Session<'a> {
             Done::Scanned(scan) => self.scanned(scan?),
             Done::Sent(result) => drop(self.tolerate(result)?),
             Done::Ended(error) => return Err(error),
-            Done::Log(log) => {
+            Done::Log(asked, log) => {
                 self.is_asking_for_log = false;
                 if let Some(log) = self
                     .tolerate(log)?
                     .filter(|log| log.lineage == self.work.tables.log)
                 {
+                    self.attestations.note_clock(log.now, asked);
                     self.sweeps.note_low_water(log.low_water);
                     self.step(Event::LowWater(log.low_water));
                     self.step(Event::Sweep(log.now));

@@ -1,7 +1,7 @@
 //! Starts the state machine's requests, and combines those that one statement can answer.
 //!
 //! Each request gets exactly one answer, from a snapshot that is newer than the request or, for the proof of a lone
-//! commit, newer than that commit.
+//! commit, newer than that commit. Only an attestation answers from an earlier time.
 
 use std::time::Duration;
 
@@ -75,6 +75,10 @@ impl Session<'_> {
         match request {
             Request::ListPrepared(_) if self.commits.is_gone(&task) => {
                 let (found, may_finish) = (Vec::new(), true);
+                return Some(Answer::Prepared { found, may_finish });
+            }
+            Request::ListPrepared(found) if self.attested.is_some_and(|xid| task == Task::Vote(xid)) => {
+                let may_finish = true;
                 return Some(Answer::Prepared { found, may_finish });
             }
             Request::ListPrepared(branches) => self.lanes[Lane::List as usize].waiting.push((task, branches)),

@@ -433,7 +433,7 @@ impl Session for MySqlSession {
                 return Vote::Failed(error);
             }
             self.is_open = false;
-            Vote::Prepared
+            Vote::Prepared(None)
         })
     }
 

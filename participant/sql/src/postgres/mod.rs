@@ -1,5 +1,6 @@
 //! Gives the application its connection to PostgreSQL.
 
+mod attestation;
 mod errors;
 mod inquiry;
 mod limits;

@@ -404,9 +404,9 @@ impl Session for PostgresSession {
                 return Vote::ReadOnly;
             }
             match self.try_prepare(always).await {
-                Ok(true) => Vote::Prepared,
-                Ok(false) if self.is_open => Vote::Reading(self),
-                Ok(false) => Vote::ReadOnly,
+                Ok(Some(prepared)) => prepared,
+                Ok(None) if self.is_open => Vote::Reading(self),
+                Ok(None) => Vote::ReadOnly,
                 Err(error) if is_refusal(&error) => {
                     self.leave().await;
                     Vote::Failed(own_failure(&self.plan.database, error))

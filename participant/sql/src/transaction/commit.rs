@@ -16,7 +16,7 @@ use crate::directory::{BRIEF_WAIT, join};
 use crate::error::{DEADLOCK, OTHER_LOG};
 use crate::session::Session;
 use crate::testing::TestMode;
-use crate::work::{attach_early, attach_key, attach_tree};
+use crate::work::{attach_attestations, attach_early, attach_key, attach_tree};
 
 /// The coordinator's default time for votes.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -207,6 +207,7 @@ async fn request(ending: &mut Ending) -> Result<Option<covenant_client::Transact
         (None, None) => {}
     }
     attach_early(&mut parts);
+    attach_attestations(&mut parts, &ending.attestations);
     // The votes end before the wait does, so that a missing agent gives an abort and not an unknown outcome.
     let votes = (shared.settings.commit_timeout / 2).max(Duration::from_millis(1));
     let branches = parts

@@ -5,6 +5,7 @@
 use std::mem::take;
 use std::sync::Arc;
 
+use covenant_agent::attestation::Attestation;
 use covenant_agent::xa::XaId;
 use covenant_client::TraceContext;
 use futures_util::future::{join, join_all, join3};
@@ -27,6 +28,7 @@ pub(super) struct Ending {
     readers: Vec<Box<dyn Session>>,
     /// This service's own prepared branches. They are in `work` too.
     prepared: Vec<(Arc<str>, XaId)>,
+    pub(super) attestations: Vec<(Arc<str>, Attestation)>,
     pub(super) work: Work,
     pub(super) node: Node,
     pub(super) trace: Option<TraceContext>,
@@ -123,6 +125,7 @@ impl Ending {
                 .collect(),
             readers: Vec::new(),
             prepared: Vec::new(),
+            attestations: Vec::new(),
             work: take(&mut state.levels.root().work),
             node: take(&mut state.levels.root().node),
             trace: state.trace.take(),
@@ -200,12 +203,14 @@ impl Ending {
         });
         let mut errors = Vec::new();
         for (vote, database, id) in join_all(Vec::from_iter(votes)).await {
-            if matches!(vote, Vote::Prepared | Vote::Unanswered(_)) {
+            if matches!(vote, Vote::Prepared(_) | Vote::MayNotAttest | Vote::Unanswered(_)) {
                 self.work.add_branch(&database, id.branch.clone());
                 self.prepared.push((database.clone(), id));
             }
             match vote {
-                Vote::Prepared | Vote::ReadOnly => {}
+                Vote::Prepared(Some(attestation)) => self.attestations.push((database, attestation)),
+                Vote::Prepared(None) | Vote::ReadOnly => {}
+                Vote::MayNotAttest => self.shared.settings.directory.note_refused_attestation(&database),
                 Vote::Reading(session) => self.readers.push(session),
                 Vote::Failed(error) | Vote::Unanswered(error) => {
                     self.shared.settings.note(&database, &error);

@@ -95,9 +95,11 @@ impl Shared {
         let (settings, is_global) = (&self.settings, self.has_coordinator());
         let (database, pool) = settings.local(name)?;
         let unnamed = || self.new_stamp(Stamp::NO_LOG, wall_clock());
+        let mut asker = None;
         let (stamp, identity) = if is_global {
             let log = self.stamp.get().map(|stamp| stamp.log);
             let answer = settings.directory.get(name, log, settings.commit_timeout).await?;
+            asker = settings.directory.asker(name, answer).filter(|_| self.is_root);
             (self.stamp_with(&answer)?.clone(), Some(answer.identity))
         } else if pool.needs_id_first() && settings.test_mode.is_none() {
             let answer = settings.clock_if_near(name).await;
@@ -116,6 +118,7 @@ impl Shared {
                 tag: database.tag,
             },
             identity,
+            asker,
             deadline: self.deadline(),
             lock_timeout: self
                 .is_global()

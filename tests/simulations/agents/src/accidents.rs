@@ -21,6 +21,8 @@ use crate::world::{Checked, DEADLINE_MS, Phase, Process, World, name};
 pub(crate) struct Accidents {
     /// The earlier states of each database, oldest first.
     copies: [Vec<Database>; 2],
+    /// How often another server has taken each database's place.
+    pub(crate) servers: [u64; 2],
     /// The database that knows that the log was put back, until its agent has said Hello.
     pub(crate) informed: Option<usize>,
     pub(crate) was_put_back: bool,

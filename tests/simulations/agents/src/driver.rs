@@ -253,6 +253,7 @@ impl World {
             former.push(lineage(1));
         }
         let trusts_abort = self.has(Plant::TrustAbort) && matches!(event, Event::Abort(_));
+        let is_attested = self.is_attested(agent, &event)?;
         let process = &mut self.agents[agent];
         let (effects, proven) = (process.machine.step(event), process.machine.take_proven());
         if let Some(session) = &mut process.session.0 {
@@ -262,9 +263,16 @@ impl World {
             match effect {
                 Effect::Send(message) => {
                     self.check_message(agent, &message)?;
+                    if let Some(session) = &mut self.agents[agent].session.0 {
+                        session.judge.note_sent(&message);
+                    }
                     if self.agents[agent].is_connected {
                         self.agents[agent].outbox.push_back(message);
                     }
+                }
+                Effect::Request(task, Request::ListPrepared(found)) if is_attested => {
+                    let may_finish = true;
+                    self.act(agent, Event::Answer(task, Answer::Prepared { found, may_finish }))?;
                 }
                 Effect::Request(task, _) if trusts_abort => {
                     self.act(agent, Event::Answer(task, Answer::Verdict(Verdict::Rollback)))?;

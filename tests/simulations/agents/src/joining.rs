@@ -71,6 +71,7 @@ impl World {
         };
         let polled =
             pin!(memory.join(&name, &join.log, &mut servers)).poll(&mut Context::from_waker(Waker::noop()));
+        let judge = self.judge(self.agents[agent].database);
         let process = &mut self.agents[agent];
         process.memory.0 = memory;
         match polled {
@@ -86,6 +87,7 @@ impl World {
                     process.session.0 = Some(Session {
                         log,
                         progress,
+                        judge,
                         heard,
                         stages,
                     });

@@ -3,10 +3,11 @@
 //! A database is only its list of prepared branches and its proofs here. SQL, locks, sessions of a database, operators'
 //! commands other than retiring and settling, quarantined records, lasting failures, limits and lists of several branches are not simulated.
 //! Odd seeds also have accidents: databases and the coordinator's log go back to earlier states, between any two steps of a
-//! join, a sweep or a settlement. Every third seed has an XA resource too, and two of five have a reader of snapshots.
+//! join, a sweep or a settlement. In half of those, libraries attest their branches. Every third seed has an XA resource too, and two of five have a reader of snapshots.
 #![allow(clippy::print_stdout, reason = "the report is this program's output")]
 
 mod accidents;
+mod attestations;
 mod broker;
 mod calls;
 mod database;
@@ -38,13 +39,16 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// From so many seeds on, each of the situations must have happened: otherwise the checks prove little.
 const ENOUGH_SEEDS: u64 = 5_000;
-const SITUATIONS: [&str; 33] = [
+const SITUATIONS: [&str; 36] = [
     "a resource's branch is left to an operator",
     "a resource's mismatch is recorded",
     "a scan commits",
     "a scan rolls back",
     "abandoned id fenced",
     "aborted",
+    "attestation accepted after an accident",
+    "attestation accepted",
+    "attestation doubted",
     "commit waited for a hold",
     "committed again",
     "committed",
@@ -129,6 +133,7 @@ impl Args {
                 has_neighbour: false,
                 has_accidents: false,
                 settles: false,
+                attests: false,
                 has_older_agent: false,
                 has_broker: self.broker,
                 lists_commits: true,

@@ -2,8 +2,8 @@
 
 use covenant_agent::{Answer, BranchId, Event, Request, Task};
 use covenant_losses::{Facts, Losses};
-use covenant_rules::Decision;
 use covenant_rules::coordinator::{self, Order};
+use covenant_rules::{Decision, Noted};
 
 use crate::broker::{self, Step};
 use crate::database::State;
@@ -56,7 +56,8 @@ pub(crate) enum Move {
 /// A step that counts against the budget of faults.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Fault {
-    /// PREPARE TRANSACTION rolled back after a failed statement, and the application did not notice.
+    /// PREPARE TRANSACTION rolled back after a failed statement, and the application did not notice. Or the branch is in a
+    /// clone of the database, and has its attestation.
     PrepareNothing,
     /// A service prepared a branch, its receipt was lost, and the retried call prepared another.
     PrepareTwice,
@@ -316,7 +317,9 @@ impl World {
                 self.broker.branches.entry(id).or_default();
             }
         }
+        let attested = (named.iter().enumerate()).map(|(at, id)| self.attest(at, id, at < skipped));
         self.applications.push(Application {
+            attested: Noted(attested.collect()),
             in_broker,
             phase: if is_ahead { Phase::Gone } else { Phase::Working },
             named,
@@ -417,6 +420,7 @@ impl World {
             }
             Fault::Replica(database, copy) | Fault::Dump(database, copy) => {
                 self.restore_database(database, copy, matches!(fault, Fault::Replica(..)));
+                self.accidents.0.servers[database] += 1;
                 self.end_sessions(|process| process.database == database)?;
             }
             Fault::QuietDump(database, copy) => self.load_quietly(database, copy),

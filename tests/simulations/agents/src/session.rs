@@ -1,5 +1,6 @@
 //! Carries out what a session stores and deletes in a run with accidents, one transaction or call at a time (A10, A22).
 
+use covenant_agent::attestation::Judge;
 use covenant_agent::progress::{Partners, Progress, Reading, Release, Stop};
 use covenant_agent::{Answer, BranchId, Event, Marks, Request, Task};
 use covenant_losses::Scan;
@@ -15,6 +16,7 @@ use crate::world::{Checked, Plant, World, identity, name};
 pub(crate) struct Session {
     pub(crate) log: Lineage,
     pub(crate) progress: Progress,
+    pub(crate) judge: Judge,
     /// The coordinator's clock, position and mark at the last sweep.
     pub(crate) heard: (UnixMillis, Lsn, Floor),
     /// How far the sweep and the deletion have come.

@@ -10,6 +10,7 @@ use covenant_rules::coordinator::RequestId;
 use covenant_rules::{Decision, Floor, Lineage, Lsn, Name, Noted, ToCoordinator, TransactionId, UnixMillis};
 
 use crate::accidents::Accidents;
+use crate::attestations::Attested;
 use crate::broker::Broker;
 use crate::database::Database;
 use crate::excuses::Excuse;
@@ -92,6 +93,10 @@ pub(crate) enum Plant {
     StoreUnchecked,
     /// A23: proofs are deleted without storing their partners.
     NoPartners,
+    /// A26: an attestation does not say which server gave it.
+    AttestAnyServer,
+    /// A26: an attestation of any age is accepted.
+    AttestationNeverAges,
     /// A10: a proof is deleted whatever the scans of a resource list.
     IgnoreScans,
     /// X4: a scan rolls back after NOT_FOUND, without a fence.
@@ -124,6 +129,8 @@ pub(crate) struct Setup {
     pub(crate) has_accidents: bool,
     /// Whether an operator settles what the accidents lose.
     pub(crate) settles: bool,
+    /// Whether libraries attest their branches. That needs the sessions of a run with accidents.
+    pub(crate) attests: bool,
     /// Whether the first database's agent stores no partners.
     pub(crate) has_older_agent: bool,
     /// Whether each transaction also has a branch in an XA resource.
@@ -199,6 +206,7 @@ pub(crate) struct Application {
     /// The branches that it will name, one for each database.
     pub(crate) named: Vec<BranchId>,
     pub(crate) in_broker: Option<BranchId>,
+    pub(crate) attested: Noted<Vec<Option<Attested>>>,
     /// Whether it has claimed the run's one key in the first database.
     pub(crate) has_key: bool,
 }

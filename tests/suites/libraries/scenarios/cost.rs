@@ -76,9 +76,9 @@ pub(super) async fn a_branch_sends_exactly_these_statements(stage: &mut Stage) -
 /// MySQL takes no block of statements, so it needs more.
 fn expected_waits(language: Language, stock: Kind) -> [usize; 2] {
     match (language, stock) {
-        (Language::Go, Kind::Mariadb) => [14, 13],
+        (Language::Go, Kind::Mariadb) => [9, 8],
         (Language::Go, _) => [15, 14],
-        (Language::Java, Kind::Mariadb) => [12, 12],
+        (Language::Java, Kind::Mariadb) => [8, 8],
         (Language::Java, _) => [13, 13],
         (Language::Python, Kind::Mariadb) => [10, 10],
         (Language::Python, _) => [14, 14],

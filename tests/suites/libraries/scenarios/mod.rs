@@ -5,6 +5,7 @@
 //! whose names contain one of its texts, with commas between them.
 
 mod answers;
+mod attestations;
 mod calls;
 mod commits;
 mod cost;
@@ -75,6 +76,11 @@ const SCENARIOS: &[(&str, Scenario)] = named![
     commits::two_replicas_race_for_a_key,
     cost::a_branch_sends_exactly_these_statements,
     cost::the_announcements_share_their_round_trips,
+    attestations::an_attested_branch_needs_no_look_and_no_further_round_trip,
+    attestations::an_attestation_needs_the_rights_of_both_roles,
+    attestations::the_attestation_of_a_copy_is_a_plain_abort,
+    attestations::only_a_fresh_attestation_turns_an_accident_into_a_loss,
+    attestations::a_cancelled_wait_for_a_standby_gives_no_attestation,
     single::only_a_second_database_needs_the_coordinator,
     single::only_a_second_database_needs_the_agents_tables,
     single::a_caught_error_has_the_databases_own_meaning,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use clap::ValueEnum;
+use covenant_agent::attestation::MAX_AGE_MS;
 use covenant_coordinator::Config;
 use covenant_coordinator::config::OFF;
 use covenant_kit::secrets::mask;
@@ -63,6 +64,7 @@ pub(crate) struct Page {
 #[serde(deny_unknown_fields, default, expecting = "the table [agents]")]
 pub(crate) struct Agents {
     pub(crate) deadlock_detection: bool,
+    pub(crate) max_attestation_age_ms: u64,
     shared_with: Vec<String>,
 }
 
@@ -95,6 +97,7 @@ impl Default for Agents {
     fn default() -> Self {
         Self {
             deadlock_detection: true,
+            max_attestation_age_ms: 0,
             shared_with: Vec::new(),
         }
     }
@@ -130,6 +133,12 @@ impl Process {
         self.page.listen()?;
         self.page.participants()?;
         self.agents.shared_with()?;
+        if self.agents.max_attestation_age_ms > MAX_AGE_MS {
+            let given = self.agents.max_attestation_age_ms;
+            return Err(format!(
+                "agents.max_attestation_age_ms is {given}; give 0 to {MAX_AGE_MS}"
+            ));
+        }
         match self.init {
             Init::Once if config.etcd.create => Err("init is \"once\", so remove etcd.create".into()),
             Init::Once if self.databases.is_empty() => Err(
@@ -181,10 +190,23 @@ pub(crate) struct AgentArgs {
     /// Do not read the databases' lock waits. A deadlock across databases then ends only by a lock timeout.
     #[arg(long)]
     no_deadlock_detection: bool,
+    /// Vote without asking PostgreSQL again, if the library has prepared the branch within this time, such as 100ms.
+    /// That saves a round trip, but an accident within that time is then a reported loss and not an abort. With 0,
+    /// which is the default, the agents always ask.
+    #[arg(long, value_name = "DURATION", value_parser = attestation_age)]
+    max_attestation_age: Option<u64>,
     /// The lineage of another coordinator that uses the same databases, so that its log is not taken for a lost one.
     /// `covenant status -o json` shows it there. May be repeated.
     #[arg(long, value_name = "LINEAGE", value_parser = lineage, value_delimiter = ',')]
     shared_with: Vec<Lineage>,
+}
+
+fn attestation_age(text: &str) -> Result<u64, String> {
+    if matches!(text.trim(), "0" | "0s" | "0ms") {
+        return Ok(0);
+    }
+    let ms = u64::try_from(parse::duration(text)?.as_millis()).ok();
+    (ms.filter(|ms| (1..=MAX_AGE_MS).contains(ms))).ok_or_else(|| "give 0, or 1ms to 1s".into())
 }
 
 fn lineage(text: &str) -> Result<Lineage, &'static str> {
@@ -203,6 +225,10 @@ impl AgentArgs {
         if self.no_deadlock_detection {
             agents.deadlock_detection = false;
             set.push(("agents.deadlock_detection", "no-deadlock-detection"));
+        }
+        if let Some(ms) = self.max_attestation_age {
+            agents.max_attestation_age_ms = ms;
+            set.push(("agents.max_attestation_age_ms", "max-attestation-age"));
         }
         if !self.shared_with.is_empty() {
             agents.shared_with = Vec::from_iter(self.shared_with.iter().map(|log| format!("{:032x}", log.0)));

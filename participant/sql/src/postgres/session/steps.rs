@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use super::{PostgresSession, rows};
 use crate::postgres::errors::code;
-use crate::postgres::limits;
 use crate::postgres::own::{self, Own, Sender};
 use crate::postgres::statements::{self, AFTER_CLAIM};
+use crate::postgres::{attestation, limits};
+use crate::session::Vote;
 
 impl PostgresSession {
-    /// Returns whether the branch is prepared. One that is not may still be open.
-    pub(super) async fn try_prepare(&mut self, always: bool) -> Result<bool, tokio_postgres::Error> {
+    /// Returns the vote if the branch is prepared. One that is not may still be open.
+    pub(super) async fn try_prepare(&mut self, always: bool) -> Result<Option<Vote>, tokio_postgres::Error> {
         let (gid, mut all) = (self.plan.id.for_postgres(), self.opening());
         let mut needs_proof = always || self.has_written;
         if !needs_proof {
@@ -23,15 +24,21 @@ impl PostgresSession {
                 if !self.plan.is_root {
                     self.end_reader(&gid, is_standby).await?;
                 }
-                return Ok(false);
+                return Ok(None);
             }
         }
         all.extend(needs_proof.then(|| statements::proof(&self.plan, self.prepares)));
         // After a failed proof, this only rolls back.
-        all.push(Own::Command(format!("PREPARE TRANSACTION '{gid}'").into()));
-        self.own().send(&all).await?;
+        let prepare = Own::Command(format!("PREPARE TRANSACTION '{gid}'").into());
+        let vote = match self.plan.asker {
+            Some(asker) => attestation::prepare(self.own(), (&self.plan, asker), all, prepare).await?,
+            None => {
+                all.push(prepare);
+                self.own().send(&all).await.map(|_| Vote::Prepared(None))?
+            }
+        };
         self.is_open = false;
-        Ok(true)
+        Ok(Some(vote))
     }
 
     pub(super) async fn ask_if_written(&mut self) -> Result<(), tokio_postgres::Error> {

@@ -60,6 +60,7 @@ impl Databases {
         let neighbours = agents.shared_with().map_err(refused)?;
         let set = |(name, one): (Name, Database)| {
             let one = one.detecting_deadlocks(agents.deadlock_detection);
+            let one = one.accepting_attestations(Duration::from_millis(agents.max_attestation_age_ms));
             (name, one.shared_with(neighbours.clone()))
         };
         Ok(Self(self.0.into_iter().map(set).collect()))

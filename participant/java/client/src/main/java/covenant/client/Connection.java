@@ -11,6 +11,7 @@ import io.grpc.ClientCall;
 import io.grpc.ConnectivityState;
 import io.grpc.Context;
 import io.grpc.ForwardingClientCall.SimpleForwardingClientCall;
+import io.grpc.ForwardingClientCallListener.SimpleForwardingClientCallListener;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
@@ -26,6 +27,7 @@ import io.grpc.stub.ClientCalls;
 import io.grpc.stub.MetadataUtils;
 import java.net.InetSocketAddress;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.Consumer;
 
 /** One gRPC channel to one address. It is used for as long as its first TCP connection lasts. */
 final class Connection {
@@ -167,13 +169,32 @@ final class Connection {
 
   <Q, A> A unary(MethodDescriptor<Q, A> method, Q request, Metadata extra, long until)
       throws Failure {
+    return unary(method, request, extra, received -> {}, until);
+  }
+
+  /** {@code received} gets the headers of the response. */
+  <Q, A> A unary(
+      MethodDescriptor<Q, A> method,
+      Q request,
+      Metadata extra,
+      Consumer<Metadata> received,
+      long until)
+      throws Failure {
     var options = CallOptions.DEFAULT.withDeadlineAfter(until - System.nanoTime(), NANOSECONDS);
     var call =
         new SimpleForwardingClientCall<Q, A>(newCall(method, options)) {
           @Override
           public void start(Listener<A> listener, Metadata headers) {
             headers.merge(extra);
-            super.start(listener, headers);
+            super.start(
+                new SimpleForwardingClientCallListener<A>(listener) {
+                  @Override
+                  public void onHeaders(Metadata answered) {
+                    received.accept(answered);
+                    super.onHeaders(answered);
+                  }
+                },
+                headers);
           }
         };
     try {

@@ -32,6 +32,7 @@ import java.time.Instant;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.function.Consumer;
 import java.util.function.Supplier;
 
 /**
@@ -56,6 +57,8 @@ public final class CovenantClient implements AutoCloseable {
       Metadata.Key.of("covenant-program", Metadata.ASCII_STRING_MARSHALLER);
   private static final Metadata.Key<String> SCAN =
       Metadata.Key.of("covenant-scan", Metadata.ASCII_STRING_MARSHALLER);
+  private static final Metadata.Key<String> ROLE =
+      Metadata.Key.of("covenant-attest-role", Metadata.ASCII_STRING_MARSHALLER);
 
   private final Link link;
   private final Duration timeout;
@@ -241,16 +244,25 @@ public final class CovenantClient implements AutoCloseable {
    * @throws CovenantException if there is no answer
    */
   public GetDatabaseResponse getDatabase(String name, Duration timeout) {
-    Bounds.printable("the database's name", name, Bounds.MAX_ID_BYTES);
-    var request = GetDatabaseRequest.newBuilder().setDatabase(name).build();
-    return link.ask(DatabaseServiceGrpc.getGetDatabaseMethod(), request, Bounds.nanos(timeout));
+    return getDatabase(name, true, timeout, role -> {});
   }
 
   /** As {@link #getDatabase}, with a single try. It fails at once if no coordinator listens. */
   public GetDatabaseResponse getDatabaseOnce(String name, Duration timeout) {
+    return getDatabase(name, false, timeout, role -> {});
+  }
+
+  /** As these two, and {@code role} gets the answer's header covenant-attest-role, or null. */
+  public GetDatabaseResponse getDatabase(
+      String name, boolean repeats, Duration timeout, Consumer<String> role) {
     Bounds.printable("the database's name", name, Bounds.MAX_ID_BYTES);
     var request = GetDatabaseRequest.newBuilder().setDatabase(name).build();
-    return link.askOnce(DatabaseServiceGrpc.getGetDatabaseMethod(), request, Bounds.nanos(timeout));
+    var method = DatabaseServiceGrpc.getGetDatabaseMethod();
+    Link.Try<GetDatabaseResponse> call =
+        (to, until) ->
+            to.unary(method, request, new Metadata(), got -> role.accept(got.get(ROLE)), until);
+    long nanos = Bounds.nanos(timeout);
+    return repeats ? link.ask(call, nanos) : link.askOnce(call, nanos);
   }
 
   /**

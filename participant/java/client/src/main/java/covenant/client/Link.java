@@ -47,9 +47,12 @@ final class Link {
   }
 
   <Q, A> A askOnce(MethodDescriptor<Q, A> method, Q request, long timeoutNanos) {
+    return askOnce((to, until) -> to.unary(method, request, until), timeoutNanos);
+  }
+
+  <T> T askOnce(Try<T> call, long timeoutNanos) {
     try {
-      return once(
-          (to, until) -> to.unary(method, request, until), System.nanoTime() + timeoutNanos);
+      return once(call, System.nanoTime() + timeoutNanos);
     } catch (Failure failure) {
       throw ended(failure, failure.mayHaveRun, 1);
     }

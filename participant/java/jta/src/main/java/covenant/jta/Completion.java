@@ -43,6 +43,9 @@ final class Completion {
   /** The log that the branches name, if there are any. No other one can decide them. */
   private String namedLog;
 
+  /** By database. A value may be null. */
+  private final Map<String, String> attestations = new LinkedHashMap<>();
+
   volatile List<String> pending = List.of();
   String receipt;
 
@@ -254,6 +257,9 @@ final class Completion {
       if (branch.mayBePrepared) {
         own.put(branch.name, branch.number());
       }
+      if (branch instanceof PostgresBranch postgres) {
+        attestations.put(branch.name, postgres.attestation);
+      }
     }
     return own;
   }
@@ -290,6 +296,7 @@ final class Completion {
             ? null
             : whole.log();
     try {
+      var branches = Work.forExecute(core.work.branches(whole, own, tree), setup.keysIn, core.key);
       ExecuteRequest request =
           ExecuteRequest.newBuilder()
               .setTransactionId(whole.id())
@@ -297,9 +304,7 @@ final class Completion {
                   Timestamp.newBuilder()
                       .setSeconds(whole.created() / 1000)
                       .setNanos((int) (whole.created() % 1000) * 1_000_000))
-              .addAllBranches(
-                  Work.forExecute(
-                      core.work.branches(whole, own, tree), core.setup.keysIn, core.key))
+              .addAllBranches(Work.attested(branches, attestations))
               .addAllEvents(core.work.events)
               .setWait(Transaction.Wait.WAIT_COMPLETED)
               .build();

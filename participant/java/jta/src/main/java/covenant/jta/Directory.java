@@ -13,6 +13,7 @@ import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Consumer;
 import java.util.function.Predicate;
 
 /**
@@ -48,6 +49,8 @@ final class Directory {
       return thenMs + NANOSECONDS.toMillis(nanoTime - received);
     }
   }
+
+  final Attestations attestations = new Attestations();
 
   private final CovenantClient client;
   private final Map<String, Entry> entries = new ConcurrentHashMap<>();
@@ -132,13 +135,18 @@ final class Directory {
   Entry askOnce(String database, Duration timeout) {
     return isResource.test(database)
         ? keep(database, client.scanResourceOnce(withoutScan(database), timeout))
-        : keep(database, client.getDatabaseOnce(database, timeout));
+        : describe(database, false, timeout);
   }
 
   private Entry ask(String database, Duration timeout) {
     return isResource.test(database)
         ? keep(database, client.scanResource(withoutScan(database), timeout))
-        : keep(database, client.getDatabase(database, timeout));
+        : describe(database, true, timeout);
+  }
+
+  private Entry describe(String database, boolean repeats, Duration timeout) {
+    Consumer<String> role = header -> attestations.noteRole(database, header);
+    return keep(database, client.getDatabase(database, repeats, timeout, role));
   }
 
   private static ScanResourceRequest withoutScan(String resource) {

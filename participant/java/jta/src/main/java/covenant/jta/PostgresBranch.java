@@ -69,6 +69,9 @@ final class PostgresBranch extends Branch {
   /** Until the first query, the application may choose its isolation level, or lock a table. */
   boolean hasQuery;
 
+  /** What the prepare has found, if that can spare the agent its look. */
+  String attestation;
+
   private SQLException lastError;
 
   PostgresBranch(Core core, CovenantDataSource source, Lease lease) {
@@ -188,8 +191,7 @@ final class PostgresBranch extends Branch {
     }
   }
 
-  private static List<String> firstValues(Statement statement, boolean beginsWithRows)
-      throws SQLException {
+  static List<String> firstValues(Statement statement, boolean beginsWithRows) throws SQLException {
     List<String> values = new ArrayList<>();
     for (boolean hasRows = beginsWithRows;
         hasRows || statement.getUpdateCount() >= 0;
@@ -226,28 +228,28 @@ final class PostgresBranch extends Branch {
     String id = xaId.toString();
     String prepare = "PREPARE TRANSACTION '" + xaId.forPostgres() + "'";
     String prove =
-        ("SELECT covenant_agent.prove(" + NAME.replace("%1$s", "'" + id + "'"))
-            + (", '" + identity + "', 'always'); ");
+        ("covenant_agent.prove(" + NAME.replace("%1$s", "'" + id + "'"))
+            + (", '" + identity + "', 'always')");
     if (always || hasWritten) {
-      prepareBy(prove + prepare);
+      prepareBy(prove, prepare);
       return;
     }
     String holdings = query(PROVE_IF_WRITTEN, id, id, identity).get(0);
     boolean isCalled = core.child != null;
     if (holdings.equals("proof")) {
-      prepareBy(prepare);
+      prepareBy(null, prepare);
     } else if (holdings.equals("wrote elsewhere") || (isCalled && holdings.equals("locks"))) {
-      prepareBy(prove + prepare);
+      prepareBy(prove, prepare);
     } else if (isCalled && holdings.equals("nothing")) {
       // Only PREPARE shows a waiting notification, which the rollback would lose.
-      prepareBy(prepare);
+      prepareBy(null, prepare);
       undoPrepared(connection());
     }
   }
 
-  private void prepareBy(String sql) throws SQLException {
+  private void prepareBy(String prove, String prepare) throws SQLException {
     mayBePrepared = true;
-    run(sql);
+    attestation = core.setup.directory.attestations.prepare(this, prove, prepare);
     isOpen = false;
   }
 

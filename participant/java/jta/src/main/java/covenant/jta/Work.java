@@ -28,6 +28,7 @@ final class Work {
   private static final ByteString LIST_PREFIX = ByteString.copyFromUtf8(Global.LIST_PREFIX);
   private static final ByteString RESOURCE_LIST_PREFIX =
       ByteString.copyFromUtf8(Global.RESOURCE_LIST_PREFIX);
+  private static final ByteString EARLY = ByteString.copyFromUtf8(" early");
 
   final List<Event> events = new ArrayList<>();
   final Map<String, ByteString> operations = new LinkedHashMap<>();
@@ -176,6 +177,23 @@ final class Work {
     List<Branch> early = new ArrayList<>(all);
     early.replaceAll(one -> isList(one) ? with(one, "early") : one);
     return sizeOfLists(early) <= MAX_LISTS_BYTES ? early : all;
+  }
+
+  /** Puts each database's attestation before its wish for an early answer, if there is room. */
+  static List<Branch> attested(List<Branch> branches, Map<String, String> attestations) {
+    List<Branch> all = new ArrayList<>(branches);
+    all.replaceAll(
+        one -> {
+          String word = attestations.get(one.getParticipant());
+          ByteString list = one.getOperation();
+          if (word == null || !list.endsWith(EARLY)) {
+            return one;
+          }
+          ByteString end = ByteString.copyFromUtf8(" " + word).concat(EARLY);
+          return branch(
+              one.getParticipant(), list.substring(0, list.size() - EARLY.size()).concat(end));
+        });
+    return sizeOfLists(all) <= MAX_LISTS_BYTES ? all : branches;
   }
 
   private static boolean isList(Branch branch) {

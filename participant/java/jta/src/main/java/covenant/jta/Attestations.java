@@ -1,0 +1,107 @@
+package covenant.jta;
+
+import static java.lang.System.Logger.Level.WARNING;
+
+import java.sql.SQLException;
+import java.sql.Statement;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.regex.Pattern;
+
+/**
+ * Reads what an agent's look would find, in the round trip that prepares a branch in PostgreSQL.
+ * Without an attestation the agent looks, so nothing here may fail a transaction by itself.
+ */
+final class Attestations {
+  /** How long a database is not asked again after it has refused the marks. */
+  private static final Duration REFUSAL_PAUSE = Duration.ofMinutes(1);
+
+  private static final Pattern OID = Pattern.compile("[1-9][0-9]{0,9}");
+
+  /** The roles of the agents that want attestations. */
+  private final Map<String, String> roles = new ConcurrentHashMap<>();
+
+  /** By System.nanoTime. */
+  private final Map<String, Long> refused = new ConcurrentHashMap<>();
+
+  /** Takes the header of an answer about a database, which may be null. */
+  void noteRole(String database, String role) {
+    roles.compute(
+        database, (name, old) -> role != null && OID.matcher(role).matches() ? role : null);
+  }
+
+  /** The word for a list, without the spaces around it. */
+  static String word(long askedMs, String role, String row) {
+    return "attest:" + askedMs + "." + Global.tag(role + " " + row);
+  }
+
+  /**
+   * Prepares a branch, and returns its attestation or null.
+   *
+   * @param proof the call that inserts the proof, or null if there is none to make
+   */
+  String prepare(PostgresBranch branch, String proof, String prepare) throws SQLException {
+    String role = branch.core.child == null ? roleOf(branch.name) : null;
+    Directory.Entry clock = role == null ? null : branch.core.setup.directory.cached(branch.name);
+    if (clock == null) {
+      branch.run(proof == null ? prepare : "SELECT " + proof + "; " + prepare);
+      return null;
+    }
+    String text =
+        ("SELECT " + server(role) + (proof == null ? "" : ", " + proof) + "; " + prepare + "; ")
+            + marks(branch.source.tag, branch.core.whole().log());
+    try (Statement statement = Firewalls.beneath(branch.connection()).createStatement()) {
+      statement.setEscapeProcessing(false);
+      long askedMs = clock.msAt(System.nanoTime());
+      List<String> values = PostgresBranch.firstValues(statement, statement.execute(text));
+      // A cancelled wait for a standby gives only a warning, in the server's language.
+      boolean isWhole = statement.getWarnings() == null && values.size() == 2;
+      return isWhole && !values.contains(null)
+          ? word(askedMs, role, values.get(1) + " " + values.get(0))
+          : null;
+    } catch (SQLException e) {
+      // If the error came earlier after all, the look finds no branch.
+      if (!"42501".equals(e.getSQLState())
+          || !Pattern.compile("\\bmark\\b").matcher(String.valueOf(e.getMessage())).find()
+          || !Pgjdbc.canCommit(branch.connection())) {
+        throw e;
+      }
+      noteRefusal(branch.name);
+      return null;
+    }
+  }
+
+  private String roleOf(String database) {
+    Long at = refused.get(database);
+    return at != null && System.nanoTime() - at < REFUSAL_PAUSE.toNanos()
+        ? null
+        : roles.get(database);
+  }
+
+  private void noteRefusal(String database) {
+    if (refused.put(database, System.nanoTime()) == null) {
+      Background.LOG.log(
+          WARNING,
+          "each commit in {0} takes a round trip more; GRANT SELECT ON covenant_agent.mark to the"
+              + " application",
+          database);
+    }
+  }
+
+  /** Names the server and the database, if the agent may finish the branch and warnings arrive. */
+  private static String server(String role) {
+    return ("CASE WHEN pg_has_role('" + role + "'::oid, current_user, CASE WHEN")
+        + " current_setting('server_version_num')::int4 < 160000 THEN 'MEMBER' ELSE 'SET' END)"
+        + " AND current_setting('client_min_messages') <> 'error'"
+        + " THEN concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), current_database())"
+        + " END";
+  }
+
+  /** It follows the prepare, so that a missing right does not fail the branch. */
+  private static String marks(String tag, String log) {
+    return "SELECT concat_ws(' ', incarnation, bits, log_position, low_counter, low_seq)"
+        + (" FROM covenant_agent.mark WHERE tag = '" + tag + "' AND log = '" + log + "'");
+  }
+}
