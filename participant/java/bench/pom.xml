@@ -9,7 +9,7 @@
     <version>0.1.6</version>
   </parent>
   <artifactId>covenant-bench</artifactId>
-  <description>Compares Covenant with Narayana, Atomikos and Spring's own manager. Start it with the script `run`.</description>
+  <description>Compares Covenant with Narayana, Atomikos, Seata and Spring's own manager. Start it with the script `run`.</description>
 
   <properties>
     <maven.install.skip>true</maven.install.skip>
@@ -98,6 +98,20 @@
       <artifactId>transactions-jdbc</artifactId>
       <version>${atomikos.version}</version>
       <classifier>jakarta</classifier>
+    </dependency>
+
+    <dependency>
+      <groupId>io.seata</groupId>
+      <artifactId>seata-all</artifactId>
+      <version>2.0.0</version>
+      <!-- Only Seata's own sides get it, with its dependencies, from seata/pom.xml. -->
+      <scope>provided</scope>
+      <exclusions>
+        <exclusion>
+          <groupId>*</groupId>
+          <artifactId>*</artifactId>
+        </exclusion>
+      </exclusions>
     </dependency>
 
     <dependency>

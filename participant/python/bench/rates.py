@@ -82,6 +82,8 @@ def main() -> None:
     parser.add_argument("--turn", type=float, default=1.0, metavar="SECONDS", help="the length of a turn; default: 1")
     parser.add_argument("--slow-disk", action="store_true", help="make every fsync of every process take 1 ms more")
     parser.add_argument("--apart", action="store_true", help="slow every round trip too; each database has its own server")
+    parser.add_argument("--standbys", action="store_true", help="give each PostgreSQL server a synchronous standby")
+    parser.add_argument("--attest", action="store_true", help="let the agents vote on attestations")
     parser.add_argument("--mariadb", action="store_true", help="keep the second database in MariaDB")
     parser.add_argument("--databases", type=int, choices=(1, 2, 3), help="how many a transaction uses; default: 1, then 2")
     parser.add_argument("-o", "--output", choices=("table", "json"), default="table")
@@ -91,6 +93,7 @@ def main() -> None:
     results = measure(options.rounds, options.turn, [options.databases] if options.databases else [1, 2])
     if options.output == "json":
         setting = {"slow_disk": options.slow_disk or options.apart, "apart": options.apart, "mariadb": options.mariadb}
+        setting |= {"standbys": options.standbys, "attest": options.attest}
         print(json.dumps({**setting, "results": results}))
         return
     print("databases  covenant/s  sqlalchemy/s  covenant / sqlalchemy")

@@ -40,12 +40,16 @@ abstract class Application {
   /** Changes the account in each database, and returns when that has been committed. */
   void transfer(int account) throws Exception {
     transactions.begin();
+    updateAll(account);
+    transactions.commit();
+  }
+
+  final void updateAll(int account) throws SQLException {
     for (int place = 0; place < pools.size(); place++) {
       try (Connection connection = pools.get(place).getConnection()) {
         update(connection, account, Databases.amount(place));
       }
     }
-    transactions.commit();
   }
 
   static void update(Connection connection, int account, long amount) throws SQLException {

@@ -10,14 +10,15 @@ record Cpu(long jvm, long coordinator, long postgres) {
   /** Linux reports these times in hundredths of a second, whatever its own clock rate is. */
   private static final long MICROS_PER_TICK = 10_000;
 
-  static Cpu now(long jvm) {
+  static Cpu now(long jvm, Side side) {
     long postgres =
         Stream.of(Main.variable("BENCH_POSTGRES_PIDS").split(" "))
             .flatMap(pid -> ProcessHandle.of(Long.parseLong(pid)).stream())
             .flatMap(postmaster -> Stream.concat(postmaster.children(), Stream.of(postmaster)))
             .mapToLong(process -> of(process.pid()))
             .sum();
-    long coordinator = Long.parseLong(Main.variable("BENCH_COORDINATOR_PID"));
+    String server = side.isSeata() ? "BENCH_SEATA_PID" : "BENCH_COORDINATOR_PID";
+    long coordinator = Long.parseLong(Main.variable(server));
     return new Cpu(of(jvm), of(coordinator), postgres);
   }
 

@@ -7,6 +7,7 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.Collectors;
 
 /**
  * The process of one side. Narayana allows only one store in a JVM, and in a JVM of its own no side
@@ -22,16 +23,25 @@ final class Jvm implements AutoCloseable {
     this.side = side;
     var command = new ArrayList<String>();
     command.add(Path.of(System.getProperty("java.home"), "bin", "java").toString());
-    command.addAll(List.of("-Xms512m", "-Xmx512m", "-cp", System.getProperty("java.class.path")));
+    String seata = side.isSeata() ? ":" + seataClient() : "";
+    String classes = System.getProperty("java.class.path") + seata;
+    command.addAll(List.of("-Xms512m", "-Xmx512m", "-cp", classes));
     // With the usual thresholds, the compiler works for minutes, and longest for the slowest side.
     command.add("-XX:CompileThresholdScaling=0.1");
     command.add("-Djava.library.path=" + Main.variable("BENCH_DIRECTORY"));
-    command.add("-Dbench.slowDisk=" + options.hasSlowDisk);
+    command.add("-Dbench.slowDisk=" + options.switches.contains(Switch.SLOW_DISK));
     command.add("-Dorg.slf4j.simpleLogger.defaultLogLevel=warn");
     command.add("-Dorg.jboss.logging.provider=slf4j");
     options.javaOptions.forEach(option -> command.add(option.replace("SIDE", side.toString())));
     command.addAll(List.of(Callers.class.getName(), side.toString(), "" + options.databases));
     process = new ProcessBuilder(command).redirectError(ProcessBuilder.Redirect.INHERIT).start();
+  }
+
+  /** The jars of Seata's server would make a client look for the server's settings. */
+  private static String seataClient() {
+    return Arrays.stream(Main.variable("BENCH_SEATA_CLASSPATH").split(":"))
+        .filter(jar -> !jar.contains("/io/seata/") || jar.contains("/seata-all/"))
+        .collect(Collectors.joining(":"));
   }
 
   long pid() {

@@ -13,7 +13,7 @@ import java.util.Locale;
 
 /** Lets the sides take turns, on the servers that the script {@code run} has started. */
 public final class Main {
-  /** Covenant's agents delete their proofs once a second. That counts in its CPU time. */
+  /** Covenant's proofs and Seata's undo rows are deleted once a second. That counts as CPU time. */
   private static final long MAX_AFTERMATH_MS = 1_200;
 
   /** Enough callers to keep the code hot, and few enough to leave CPU time to the compiler. */
@@ -61,8 +61,7 @@ public final class Main {
           new Report(
               levels,
               options.databases,
-              options.hasSlowDisk,
-              options.isApart,
+              options.switches,
               databases.version(),
               System.getProperty("java.version"),
               Runtime.getRuntime().availableProcessors());
@@ -134,14 +133,14 @@ public final class Main {
 
   private Turn turn(Jvm jvm, int callers, Duration length)
       throws IOException, SQLException, InterruptedException {
-    Cpu before = Cpu.now(jvm.pid());
+    Cpu before = Cpu.now(jvm.pid(), jvm.side);
     long[] answer = jvm.turn(callers, length);
     // The check comes at once, so that it would catch a side that answers before it has committed.
     databases.check(answer.length - 1);
-    if (jvm.side == Side.COVENANT && options.databases > 1) {
+    if ((jvm.side == Side.COVENANT || jvm.side == Side.SEATA_AT) && options.databases > 1) {
       Thread.sleep(Math.min(length.toMillis(), MAX_AFTERMATH_MS));
     }
-    Cpu used = Cpu.now(jvm.pid()).since(before);
+    Cpu used = Cpu.now(jvm.pid(), jvm.side).since(before);
     return new Turn(answer[0], Arrays.copyOfRange(answer, 1, answer.length), used);
   }
 }

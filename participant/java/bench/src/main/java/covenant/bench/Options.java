@@ -4,7 +4,9 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.EnumSet;
 import java.util.List;
+import java.util.Set;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
@@ -24,15 +26,18 @@ final class Options {
         --databases N        2 or 3, with an UPDATE in each; 1 runs Spring Boot with and without Covenant; default: 2
         --slow-disk          makes every fsync of every process take 1 ms more
         --apart              does the same to every round trip too, and gives each database its own server
-        --sides LIST         of covenant, narayana-journal, narayana-file, atomikos and bare, or with one
-                             database of covenant and spring; default: all
+        --standbys           gives each PostgreSQL server a synchronous standby
+        --attest             lets Covenant's agents vote on attestations that are up to 100 ms old
+        --sides LIST         of covenant, narayana-journal, narayana-file, atomikos, seata-xa, seata-at and
+                             bare, or with one database of covenant and spring; default: all but Seata,
+                             whose server listens on every interface
         --concurrency LIST   how many transfers run at a time, at most 128; default: 1,16,64
         --pool N             the most connections in each pool; default: one for each caller
         --rounds N           how many turns each side has at each concurrency; default: 5
         --turn TIME          the length of a turn, such as 500ms; default: 3s
         --warm-up TIME       the longest wait for a JVM's compiler to come to rest; default: 60s
         --java-option TEXT   an option for each side's JVM, in which SIDE stands for the side's name;
-                             may be repeated. -D overrides a setting of Narayana or Atomikos.
+                             may be repeated. -D overrides a setting of the other managers.
         -o, --output FORMAT  table or json; default: table
         --plot FILE          also write a bar chart as SVG
 
@@ -41,8 +46,7 @@ final class Options {
       """;
 
   int databases = 2;
-  boolean hasSlowDisk;
-  boolean isApart;
+  final Set<Switch> switches = EnumSet.noneOf(Switch.class);
   List<Side> sides = List.of();
   List<Integer> concurrencies = List.of(1, 16, 64);
   int pool = MAX_CONCURRENCY;
@@ -55,21 +59,23 @@ final class Options {
 
   Options(String... arguments) {
     for (int at = 0; at < arguments.length; at++) {
-      if (arguments[at].equals("--slow-disk") || arguments[at].equals("--apart")) {
-        hasSlowDisk = true;
-        isApart |= arguments[at].equals("--apart");
+      if (Switch.of(arguments[at]) != null) {
+        switches.add(Switch.of(arguments[at]));
       } else if (at + 1 == arguments.length) {
         throw new IllegalArgumentException(arguments[at] + " has no value; see --help");
       } else {
         set(arguments[at], arguments[++at]);
       }
     }
+    if (switches.contains(Switch.APART)) {
+      switches.add(Switch.SLOW_DISK);
+    }
     List<Side> suited = Arrays.stream(Side.values()).filter(one -> one.suits(databases)).toList();
     if (!suited.containsAll(sides)) {
       throw new IllegalArgumentException(
           "--databases is " + databases + ", so give some of " + suited);
     }
-    sides = sides.isEmpty() ? suited : sides;
+    sides = sides.isEmpty() ? suited.stream().filter(one -> !one.isSeata()).toList() : sides;
   }
 
   private void set(String flag, String value) {

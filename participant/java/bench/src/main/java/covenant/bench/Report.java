@@ -1,17 +1,19 @@
 package covenant.bench;
 
+import static java.util.stream.Collectors.joining;
+
 import covenant.bench.Level.Spread;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Locale;
+import java.util.Set;
 import java.util.StringJoiner;
 
 /** The results of a run, as a table or as JSON. */
 record Report(
     List<Level> levels,
     int databases,
-    boolean hasSlowDisk,
-    boolean isApart,
+    Set<Switch> switches,
     String postgres,
     String java,
     int cores) {
@@ -22,9 +24,8 @@ record Report(
   }
 
   String conditions() {
-    String slow = hasSlowDisk ? ", 1 ms added to each fsync" : "";
-    slow += isApart ? " and round trip" : "";
-    return format("PostgreSQL %s, Java %s, %d cores for everything%s", postgres, java, cores, slow);
+    String more = switches.stream().sorted().map(one -> one.words).collect(joining());
+    return format("PostgreSQL %s, Java %s, %d cores for everything%s", postgres, java, cores, more);
   }
 
   String table() {
@@ -65,14 +66,18 @@ record Report(
     for (Level level : levels) {
       level.turns.keySet().forEach(side -> results.add(json(level, side)));
     }
+    String chosen =
+        Arrays.stream(Switch.values())
+            .map(one -> format("\"%s\": %b", one.key(), switches.contains(one)))
+            .collect(joining(", "));
     return format(
         """
         {"postgres_version": "%s", "java_version": "%s", "cores": %d, "databases": %d,
-         "slow_disk": %b, "apart": %b, "results": [
+         %s, "results": [
         %s
         ]}
         """,
-        postgres, java, cores, databases, hasSlowDisk, isApart, results);
+        postgres, java, cores, databases, chosen, results);
   }
 
   private static String json(Level level, Side side) {

@@ -10,6 +10,8 @@ enum Side {
   NARAYANA_JOURNAL("Narayana, journal"),
   NARAYANA_FILE("Narayana, file store"),
   ATOMIKOS("Atomikos"),
+  SEATA_XA("Seata, XA mode"),
+  SEATA_AT("Seata, AT mode"),
   BARE("no manager, no log"),
   SPRING("Spring's own manager");
 
@@ -22,6 +24,10 @@ enum Side {
   /** Whether it can run a transaction with this many databases. */
   boolean suits(int databases) {
     return this == COVENANT || (this == SPRING) == (databases == 1);
+  }
+
+  boolean isSeata() {
+    return this == SEATA_XA || this == SEATA_AT;
   }
 
   static Side named(String name) {
@@ -41,6 +47,8 @@ enum Side {
       case NARAYANA_JOURNAL -> new OnNarayana(log, true);
       case NARAYANA_FILE -> new OnNarayana(log, false);
       case ATOMIKOS -> new OnAtomikos(log);
+      case SEATA_XA -> new OnSeata(true);
+      case SEATA_AT -> new OnSeata(false);
       case BARE -> new Bare();
       case SPRING -> new OnSpring(false);
     };

@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.StringReader;
 import java.util.List;
+import java.util.Set;
 import java.util.stream.LongStream;
 import javax.xml.parsers.DocumentBuilderFactory;
 import org.junit.jupiter.api.Test;
@@ -24,12 +25,14 @@ class ReportTest {
       level.add(Side.COVENANT, turn(round[0]));
       level.add(Side.ATOMIKOS, turn(round[1]));
     }
-    var report = new Report(List.of(level), 2, false, false, "15.1", "17", 2);
+    var report = new Report(List.of(level), 2, Set.of(Switch.STANDBYS), "15.1", "17", 2);
 
     String table = report.table().replaceAll(" +", " ");
     assertTrue(table.contains(" 16 covenant 100 50.00 99.00 30 0 70\n"), table);
     assertTrue(table.contains(" 16 atomikos 177 135.00 395.00 30 0 70 1.25 (0.25 to 2.00)"), table);
+    assertTrue(table.contains("for everything, synchronous standbys."), table);
     String json = report.json();
+    assertTrue(json.contains("\"apart\": false, \"standbys\": true"), json);
     assertTrue(json.contains("\"rate\": 176.7, \"rates_of_rounds\": [50.0, 400.0, 80.0]"), json);
     assertTrue(json.contains("{\"median\": 1.250, \"min\": 0.250, \"max\": 2.000}"), json);
 
