@@ -230,7 +230,9 @@ impl World {
             .last_acknowledged(&name(process.database));
         let acknowledged = acknowledged.filter(|xid| still == Some(*xid));
         let newest = acknowledged.and_then(|xid| self.servers[process.server].committed(xid));
-        let mut lost = self.databases[process.database].those(|one| one.state == State::Lost);
+        // An END after the retirement brings the acknowledgement back at a restart, although the operator has acted.
+        let mut lost =
+            self.databases[process.database].those(|one| one.state == State::Lost && !one.is_corrected);
         lost.retain(|id| {
             newest
                 .as_ref()

@@ -9,6 +9,7 @@ use covenant_rules::coordinator::Order;
 use covenant_rules::{Control, Lsn, Name, Xid};
 
 use crate::database::State;
+use crate::excuses::Excuse;
 use crate::world::{Checked, Plant, World, name};
 
 #[derive(Clone, Debug, Default)]
@@ -48,7 +49,11 @@ impl World {
                 .filter(|one| (one.server, one.database) == (0, database))
                 .count()
                 == 1;
-            (self.operator.0.retired, self.operator.0.settled) = (is_alone.then_some(database), Vec::new());
+            // A join learns of a quiet dump only at its end, so that failure is not over.
+            let may_fail =
+                self.agents[agent].join.0.is_some() && self.accidents.0.excuses.contains(&Excuse::QuietDump);
+            self.operator.0.retired = (is_alone && !may_fail).then_some(database);
+            self.operator.0.settled.clear();
         }
         self.operate(server, order)?;
         self.force_all(server)

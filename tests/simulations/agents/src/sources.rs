@@ -156,8 +156,15 @@ impl Sources<Ended> for Servers<'_> {
         after: Option<Xid>,
     ) -> Answered<Option<Page>> {
         let lists = self.world.setup.lists_commits && !self.world.has(Plant::NewestOnly);
-        self.step(|this| Ok(lists.then(|| this.page(log, mark.unwrap_or_default(), after))))
-            .await
+        let list = |this: &mut Self| {
+            // After a restart, the coordinator has an expired outcome again until it deletes it once more.
+            if this.world.agents[this.agent].server == 0 {
+                let acknowledged = this.server().machine.last_acknowledged(&name(this.at()));
+                this.world.excuse_expired(this.at(), acknowledged);
+            }
+            Ok(lists.then(|| this.page(log, mark.unwrap_or_default(), after)))
+        };
+        self.step(list).await
     }
 
     async fn committed_branches(&mut self, xid: Xid) -> Answered<Option<Vec<BranchId>>> {
