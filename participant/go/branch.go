@@ -50,6 +50,8 @@ type branch struct {
 	// These belong to the holder of turn, and to the commit once the transaction is sealed.
 	number   string
 	identity string
+	// attestation may spare the agent its look at the prepared branch.
+	attestation string
 	// ticket lets another connection ask about the commit of the only writer.
 	ticket  string
 	lease   lease

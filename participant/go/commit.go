@@ -100,6 +100,7 @@ func (t *transaction) commit(ctx context.Context) *Error {
 		return err
 	}
 	askForEarlyAnswer(operations)
+	attachAttestations(operations, t.branches)
 	return t.execute(ctx, operations)
 }
 

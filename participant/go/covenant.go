@@ -128,7 +128,7 @@ func New(config Config) (*Covenant, error) {
 	timeout := cmp.Or(config.CallTimeout, client.DefaultTimeout)
 	c := &Covenant{
 		client:      caller,
-		directory:   &directory{client: caller, timeout: timeout, entries: map[string]entry{}},
+		directory:   &directory{client: caller, timeout: timeout, entries: map[string]entry{}, attestAgainAt: map[string]time.Time{}},
 		pools:       inUse(config.Databases),
 		names:       names,
 		keysIn:      config.KeysIn,

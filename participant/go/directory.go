@@ -6,7 +6,10 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc/metadata"
+
 	"covenant.example/covenant.git/participant/go/client"
+	"covenant.example/covenant.git/participant/go/internal/answerheader"
 )
 
 const (
@@ -25,6 +28,8 @@ type entry struct {
 	log, identity     string
 	thenMs            int64
 	received, renewAt time.Time
+	// role is the agent's, if it wants attestations.
+	role string
 }
 
 // nowMs is the coordinator's time. The local wall clock is never used, because it may be far off.
@@ -51,6 +56,8 @@ type directory struct {
 	entries map[string]entry
 	// guessAgainAt is when a guess may wait again, after one has waited in vain.
 	guessAgainAt time.Time
+	// attestAgainAt has the databases that have refused to show their marks.
+	attestAgainAt map[string]time.Time
 }
 
 // known is the name of the database with the newest answer, if there is one.
@@ -178,7 +185,8 @@ func (d *directory) ask(ctx context.Context, database string, timeout time.Durat
 func (d *directory) fetch(ctx context.Context, database string, timeout time.Duration) (entry, *Error) {
 	asking, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	answer, err := d.client.GetDatabase(asking, database)
+	var header metadata.MD
+	answer, err := d.client.GetDatabase(answerheader.Into(asking, &header), database)
 	if refusal, ok := errors.AsType[*client.Refusal](err); ok && !refusal.IsTransient() {
 		return entry{}, newError(ErrSetup, refusal.Reason, "%s", refusal.Message).from(refusal)
 	} else if errors.Is(err, client.ErrWrongServer) {
@@ -193,6 +201,7 @@ func (d *directory) fetch(ctx context.Context, database string, timeout time.Dur
 		thenMs:   answer.GetNow().AsTime().UnixMilli(),
 		received: now,
 		renewAt:  now.Add(renewalPause),
+		role:     roleIn(header),
 	}, nil
 }
 

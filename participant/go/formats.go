@@ -68,9 +68,13 @@ func hexOf(high, low uint64) string {
 	return fmt.Sprintf("%016x%016x", high, low)
 }
 
+func tagOf(database string) string {
+	digest := sha256.Sum256([]byte(database))
+	return hex.EncodeToString(digest[:6])
+}
+
 func (s stamp) branch(database, number string) xaID {
-	tag := sha256.Sum256([]byte(database))
-	return xaID{fmt.Sprintf("%s.%d.%d", s.id, s.created, s.deadline), fmt.Sprintf("%s.%x.%s", s.log, tag[:6], number), number, s.deadline}
+	return xaID{fmt.Sprintf("%s.%d.%d", s.id, s.created, s.deadline), fmt.Sprintf("%s.%s.%s", s.log, tagOf(database), number), number, s.deadline}
 }
 
 // label tells the agent which transaction a session of PostgreSQL works for.

@@ -214,7 +214,13 @@ func (p *postgresSession) prepare(ctx context.Context, always bool) *Error {
 
 func (p *postgresSession) prepareAfter(ctx context.Context, first ...pgStatement) *Error {
 	p.mayBePrepared = true
-	_, err := p.run(ctx, append(first, pgSQL("PREPARE TRANSACTION '"+p.id().forPostgres()+"'"))...)
+	prepare, err := pgSQL("PREPARE TRANSACTION '"+p.id().forPostgres()+"'"), errNotPgx
+	if asker, isAsked := p.transaction.covenant.directory.asker(p.name); isAsked && p.transaction.child == "" {
+		err = p.prepareAttested(ctx, asker, first, prepare)
+	}
+	if err == errNotPgx {
+		_, err = p.run(ctx, append(first, prepare)...)
+	}
 	if err == nil {
 		p.expected = pgIdle
 	}

@@ -50,6 +50,14 @@ func pgSQL(sql string, values ...string) pgStatement {
 	return pgStatement{sql, values}
 }
 
+func (s pgStatement) parameters() [][]byte {
+	values := make([][]byte, len(s.values))
+	for i, value := range s.values {
+		values[i] = []byte(value)
+	}
+	return values
+}
+
 // asText joins statements, with each value in place of its parameter. No statement has more than nine.
 func asText(statements ...pgStatement) string {
 	var text strings.Builder
@@ -173,11 +181,7 @@ func (p *postgresSession) send(ctx context.Context, conn *pgx.Conn, statements [
 		if err != nil {
 			return nil, err
 		}
-		values := make([][]byte, len(s.values))
-		for i, value := range s.values {
-			values[i] = []byte(value)
-		}
-		batch.ExecPrepared(prepared.Name, values, nil, nil)
+		batch.ExecPrepared(prepared.Name, s.parameters(), nil, nil)
 	}
 	return conn.PgConn().ExecBatch(ctx, &batch).ReadAll()
 }
@@ -187,14 +191,7 @@ func (p *postgresSession) commit(ctx context.Context, statement string) (isRepli
 	isReplicated = true
 	err = p.withPgx(func(conn *pgconn.PgConn) (refusal error) {
 		conn.Frontend().SendQuery(&pgproto3.Query{String: statement})
-		if err := conn.Frontend().Flush(); err != nil {
-			return err
-		}
-		for {
-			message, err := conn.ReceiveMessage(ctx)
-			if err != nil {
-				return err
-			}
+		err := exchange(ctx, conn, func(message pgproto3.BackendMessage) {
 			switch message := message.(type) {
 			case *pgproto3.NoticeResponse:
 				isReplicated = isReplicated && message.Routine != "SyncRepWaitForLSN"
@@ -203,17 +200,41 @@ func (p *postgresSession) commit(ctx context.Context, statement string) (isRepli
 				if string(message.CommandTag) == "ROLLBACK" {
 					refusal = &pgconn.PgError{Severity: "ERROR", SeverityUnlocalized: "ERROR", Code: pgInFailedTransaction, Message: "COMMIT has rolled back"}
 				}
-			case *pgproto3.ErrorResponse:
-				refusal = pgconn.ErrorResponseToPgError(message)
-			case *pgproto3.ReadyForQuery:
-				return refusal
 			}
-		}
+		})
+		return cmp.Or(err, refusal)
 	})
 	if err == errNotPgx {
 		_, err = runInTurn(ctx, p.lease.sql, []pgStatement{pgSQL(statement)})
 	}
 	return isReplicated, err
+}
+
+// exchange sends the queued messages, and shows each message of the answer to see.
+func exchange(ctx context.Context, conn *pgconn.PgConn, see func(pgproto3.BackendMessage)) (refusal error) {
+	if err := conn.Frontend().Flush(); err != nil {
+		return err
+	}
+	for {
+		message, err := conn.ReceiveMessage(ctx)
+		if err != nil {
+			return err
+		}
+		switch message := message.(type) {
+		case *pgproto3.ErrorResponse:
+			refusal = pgconn.ErrorResponseToPgError(message)
+		case *pgproto3.ReadyForQuery:
+			return refusal
+		default:
+			see(message)
+		}
+	}
+}
+
+func cancelStatement(conn *pgconn.PgConn) {
+	ctx, cancel := context.WithTimeout(context.Background(), cleanUpTimeout)
+	defer cancel()
+	_ = conn.CancelRequest(ctx) // The agent's sweep rolls back what is left.
 }
 
 func runInTurn(ctx context.Context, conn *sql.Conn, statements []pgStatement) (values []string, err error) {

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"covenant.example/covenant.git/participant/go/internal/answerheader"
 	"covenant.example/covenant.git/participant/go/internal/backoff"
 )
 
@@ -206,7 +207,7 @@ func (l *link) invoke(ctx context.Context, method string, request, answer any, p
 		if len(pairs) > 0 {
 			ctx = metadata.AppendToOutgoingContext(ctx, pairs...)
 		}
-		return one.conn.channel.Invoke(ctx, method, request, answer, grpc.PerRPCCredentials(one))
+		return one.conn.channel.Invoke(ctx, method, request, answer, grpc.PerRPCCredentials(one), answerheader.Option(ctx))
 	})
 }
 
