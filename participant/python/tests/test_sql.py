@@ -90,6 +90,10 @@ def test_every_format_is_the_shared_vector() -> None:
     assert _formats.with_key(listed, VECTOR["key"]).decode() == VECTOR["list_with_key"]
     assert _formats.with_early({"a": listed, "b": b"1"}) == {"a": VECTOR["early_list"].encode(), "b": b"1"}
     assert _formats.with_early(long) == long
+    word = {"a": _formats.write_attestation(1798279200123, VECTOR["attest_role"], VECTOR["attest_row"].encode())}
+    assert _formats.with_attestations({"a": VECTOR["early_list"].encode()}, word) == {"a": VECTOR["attested_list"].encode()}
+    for no_room in ({"a": listed}, {"a": long["a"] + b" early"}):
+        assert _formats.with_attestations(no_room, word) == no_room
     assert WHOLE.write_context(VECTOR["child"]) == VECTOR["context"]
     assert _formats.read_context(VECTOR["context"]) == (WHOLE, VECTOR["child"])
     event = types.Event(type="OrderPlaced", subject="order-17", data=b'{"id":"??>"}')

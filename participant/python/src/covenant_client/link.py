@@ -48,6 +48,8 @@ _STATES = {state.value[0]: state for state in _State}
 _Code = grpc.StatusCode
 M = TypeVar("M", bound=Message)
 Metadata = tuple[tuple[str, str], ...]
+Header = dict[str, str | bytes]
+"""A call that is given one puts the header of its answer into it."""
 
 
 class Open(NamedTuple):
@@ -148,9 +150,11 @@ class Link:
             return False
         return True
 
-    async def ask(self, io: Waiter, method: str, request: Message, answer: type[M], timeout: float) -> M:
+    async def ask(
+        self, io: Waiter, method: str, request: Message, answer: type[M], timeout: float, header: Header | None = None
+    ) -> M:
         """Makes a call that changes nothing, so that an earlier try without an answer does not matter."""
-        ended = await self.persist(io, method, request, answer, timeout)
+        ended = await self.persist(io, method, request, answer, timeout, header=header)
         if isinstance(ended, Open):
             raise ended.refusal or self._unanswered(ended, ended.is_wrong_server)
         return ended
@@ -181,7 +185,14 @@ class Link:
         return Unanswered(f"{self}: {ended.why}; ask again. If the call changes something, that may have been done")
 
     async def persist(
-        self, io: Waiter, method: str, request: Message, answer: type[M], timeout: float, metadata: Metadata = ()
+        self,
+        io: Waiter,
+        method: str,
+        request: Message,
+        answer: type[M],
+        timeout: float,
+        metadata: Metadata = (),
+        header: Header | None = None,
     ) -> M | Open:
         """Repeats a call until there is an answer, a final refusal, or `timeout` ends.
 
@@ -200,7 +211,7 @@ class Link:
             else:
                 sends += 1
                 try:
-                    return await _send(io, connection.channel, method, request, answer, until, metadata)
+                    return await _send(io, connection.channel, method, request, answer, until, metadata, header)
                 except grpc.RpcError as error:
                     refusal, why = self._failed(connection, error), f"{error.code().name}: {error.details()}"
                     is_wrong_server = refusal is None and error.code() is _Code.UNIMPLEMENTED
@@ -276,21 +287,35 @@ async def _begin_call(io: Waiter) -> process.Call:
 
 
 async def _send(
-    io: Waiter, channel: grpc.Channel, method: str, request: Message, answer: type[M], until: float, metadata: Metadata
+    io: Waiter,
+    channel: grpc.Channel,
+    method: str,
+    request: Message,
+    answer: type[M],
+    until: float,
+    metadata: Metadata,
+    header: Header | None = None,
 ) -> M:
     call: grpc.UnaryUnaryMultiCallable[Any, M] = channel.unary_unary(
         f"/covenant.v1.{method}", type(request).SerializeToString, answer.FromString
     )
     with closing(await _begin_call(io)):
         if not io.is_async:
-            return call(request, timeout=until - time.monotonic(), metadata=metadata or None)
+            if header is None:
+                return call(request, timeout=until - time.monotonic(), metadata=metadata or None)
+            result, ended = call.with_call(request, timeout=until - time.monotonic(), metadata=metadata or None)
+            header.update(ended.initial_metadata() or ())
+            return result
         future = call.future(request, timeout=until - time.monotonic(), metadata=metadata or None)
         # The event loop does not run while it forks.
         future.add_done_callback(process.Call().close)
     try:
         # The call ends by its own deadline.
         await io.wait([future], MAX_TIMEOUT_S + CONNECT_TIMEOUT_S)
-        return future.result()
+        result = future.result()
+        if header is not None:
+            header.update(future.initial_metadata() or ())
+        return result
     finally:
         future.cancel()
 

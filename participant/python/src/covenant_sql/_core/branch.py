@@ -48,6 +48,8 @@ class Branch(ABC):
     """It holds no lock yet, and its announcement waits until `expect` has seen what its first statement is."""
     ticket = ""
     """It lets another connection ask about the commit of the only writer."""
+    attestation = b""
+    """It may spare the agent its look at the prepared branch."""
     has_snapshot = True
     """A query of the library would change nothing. Until then the application may choose its isolation level."""
 

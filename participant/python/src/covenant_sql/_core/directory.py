@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 import time
 from concurrent.futures import Future
@@ -12,7 +13,7 @@ from typing import NamedTuple
 from covenant.v1.database_pb2 import GetDatabaseRequest, GetDatabaseResponse
 
 from covenant_client import CallError, Refused, WrongServer
-from covenant_client.link import Link
+from covenant_client.link import Header, Link
 from covenant_client.waiting import BLOCKING, Waiter, block, in_thread
 from covenant_participant.process import at_fork
 
@@ -29,6 +30,7 @@ GUESS_TIMEOUT_S = 2.0
 """How long a branch in MySQL waits for the first answer, although its transaction may never need the coordinator."""
 GUESS_PAUSE_S = 0.1
 """The pause between two such questions, so that a busy application makes no new connection for each transaction."""
+_OID = re.compile("[1-9][0-9]{0,9}")
 
 
 class Entry(NamedTuple):
@@ -38,6 +40,8 @@ class Entry(NamedTuple):
     identity: str
     then_ms: int
     received: float
+    role: str = ""
+    """The OID of the agent's role, if it wants attestations."""
 
     def now_ms(self) -> int:
         """The coordinator's time. The local wall clock is never read, because it may be far off."""
@@ -124,10 +128,13 @@ class Directory:
             Context().run(threading.Thread(target=renew, name="covenant-renewal", daemon=True).start)
 
     async def _ask(self, io: Waiter, database: str, timeout: float) -> Entry:
-        request = GetDatabaseRequest(database=database)
-        answer = await self._link.ask(io, "DatabaseService/GetDatabase", request, GetDatabaseResponse, timeout)
+        method, request = "DatabaseService/GetDatabase", GetDatabaseRequest(database=database)
+        header: Header = {}
+        answer = await self._link.ask(io, method, request, GetDatabaseResponse, timeout, header)
         log, identity = (hex_of(one.high, one.low) for one in (answer.log, answer.identity))
-        entry = Entry(log, identity, answer.now.ToMilliseconds(), time.monotonic())
+        # The role becomes a part of a statement.
+        role = role if _OID.fullmatch(role := str(header.get("covenant-attest-role"))) else ""
+        entry = Entry(log, identity, answer.now.ToMilliseconds(), time.monotonic(), role)
         self._renewals[database] = entry.received + RENEWAL_PAUSE_S
         self._entries[database] = entry
         return entry

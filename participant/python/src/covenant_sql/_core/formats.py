@@ -7,7 +7,7 @@ import hashlib
 import re
 import secrets
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from covenant.v1.database_pb2 import Receipt, Tree
@@ -33,6 +33,11 @@ def hex_of(high: int, low: int) -> str:
     return f"{high:016x}{low:016x}"
 
 
+def tag_of(database: str) -> str:
+    """What stands for a database's name in an XA id."""
+    return hashlib.sha256(database.encode()).hexdigest()[:12]
+
+
 def new_id(first: str | None = None) -> str:
     """A transaction's id. It ends with the time of the `first` run, so that a deadlock's victim grows older."""
     return secrets.token_hex(10) + (first[-12:] if first else f"{time.time_ns() // 1_000_000 % 2**48:012x}")
@@ -48,8 +53,8 @@ class Global(NamedTuple):
 
     def xa_id(self, database: str, number: str) -> XaId:
         """The id of one branch."""
-        tag = hashlib.sha256(database.encode()).hexdigest()[:12]
-        return XaId(f"{self.id}.{self.created}.{self.deadline}", f"{self.log}.{tag}.{number}", self.deadline, number)
+        bqual = f"{self.log}.{tag_of(database)}.{number}"
+        return XaId(f"{self.id}.{self.created}.{self.deadline}", bqual, self.deadline, number)
 
     def write_list(self, numbers: Iterable[str]) -> bytes:
         """The operation for a database."""
@@ -114,6 +119,20 @@ def with_key(listed: bytes, key: str) -> bytes:
 def with_early(operations: dict[str, bytes]) -> dict[str, bytes]:
     """The operations of a commit, whose lists ask for an early answer if they have room for that."""
     lists = {name: _after_tree(one, b"early") for name, one in operations.items() if one.startswith(LIST_PREFIX)}
+    return operations | lists if sum(map(len, lists.values())) <= MAX_LISTS_BYTES else operations
+
+
+def write_attestation(asked_ms: int, role: str, row: bytes) -> bytes:
+    """The word for a list."""
+    return f"attest:{asked_ms}.{hashlib.sha256(role.encode() + b' ' + row).hexdigest()[:12]}".encode()
+
+
+def with_attestations(operations: dict[str, bytes], words: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Puts each word before its list's wish for an early answer, if the lists have room for all."""
+    lists = {name: one for name, one in operations.items() if one.startswith(LIST_PREFIX)}
+    for name, word in words.items():
+        if lists[name].endswith(b" early"):
+            lists[name] = lists[name].removesuffix(b"early") + word + b" early"
     return operations | lists if sum(map(len, lists.values())) <= MAX_LISTS_BYTES else operations
 
 

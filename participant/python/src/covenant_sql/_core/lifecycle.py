@@ -20,7 +20,15 @@ from covenant_client.waiting import BLOCKING, Waiter, block
 
 from ..errors import Aborted, AlreadyDone, Deadlock, Error, Heuristic, Misuse, SetupError, Unknown, causes_of, marked
 from .branch import Branch
-from .formats import MAX_DURATION_MS, MAX_RECEIPT_CHARACTERS, read_context, read_receipt, with_early, write_receipt
+from .formats import (
+    MAX_DURATION_MS,
+    MAX_RECEIPT_CHARACTERS,
+    read_context,
+    read_receipt,
+    with_attestations,
+    with_early,
+    write_receipt,
+)
 from .inquiry import inquire
 from .opening import Opening
 from .outcome import half_done, how_to_ask, judge
@@ -338,6 +346,9 @@ class Core(Opening):
         work, whole = self._work, self._name_whole(None)
         needs_branch = bool(work.events) and not (work.operations or work.numbers)
         forced = branches[:1] if needs_branch and not any(branch.has_written for branch in branches) else []
+        for branch in branches:
+            if isinstance(branch, PostgresBranch) and not self._child:
+                branch.attestations = self.setup.attestations
         await self.steps(
             io, others := [one for one in branches if one is not writer], lambda one: one.prepare(one in forced)
         )
@@ -363,9 +374,10 @@ class Core(Opening):
             if self._child:
                 self._write_receipt(operations)
                 return
+            attested = {one.name: one.attestation for one in branches if one.attestation}
             transaction = client.Transaction(
                 whole.id,
-                with_early(operations),
+                with_attestations(with_early(operations), attested),
                 work.events,
                 created=whole.created,
                 wait_until_completed=True,

@@ -10,6 +10,7 @@ from typing import Any
 
 from .._drivers import Commit, PostgresDriver, Status, as_text, filled
 from ..errors import Aborted, Conflict, Error, Misuse, SetupError, Unknown
+from .attestations import Attestations
 from .branch import Branch, Claim, key_in_use
 from .formats import label_of
 from .inquiry import TICKET
@@ -99,6 +100,8 @@ class PostgresBranch(Branch):
     _early: tuple[str, ...] | None = ()
     """All statements so far, if they have left nothing that a new begin could not repeat."""
     is_blank = True
+    attestations: Attestations | None = None
+    """Only a branch of the root is attested."""
     answer: Commit | BaseException | None = None
     """What has come of a COMMIT that was sent before the transaction became a branch."""
 
@@ -339,7 +342,10 @@ class PostgresBranch(Branch):
                 elif await self._end_reader(gid, *holdings):
                     return
             self.may_be_prepared = True
-            await self.driver.end("; ".join(statements))
+            if self.attestations:
+                self.attestation = await self.attestations.prepare(self.driver, self.name, statements)
+            else:
+                await self.driver.end("; ".join(statements))
             self.is_open = False
             # psycopg2 would otherwise idle in an empty transaction until the outcome is known.
             await self.driver.restore()
@@ -455,7 +461,7 @@ class PostgresBranch(Branch):
         return Conflict("CONFLICT", said.message) if said.state in _CONFLICTS else None
 
     def _explain_own(self, error: Exception) -> Error:
-        state, said, _, routine = self.driver.report(error)
+        state, said, _, routine, _ = self.driver.report(error)
         if state == _IN_FAILED_TRANSACTION:
             return self.swallowed(self._last_error)
         if state == "CV002" or (state == _NO_SUCH_OBJECT and (_ENDED in said or "covenant.branch" in said)):

@@ -22,6 +22,7 @@ from covenant_client.waiting import BLOCKING, Waiter, block, in_thread
 from covenant_participant.process import at_fork
 
 from ..errors import Deadlock, Misuse, SetupError
+from .attestations import Attestations
 from .current import Entry
 from .directory import Directory
 from .failures import Failures
@@ -95,7 +96,7 @@ class Setup:
         self.sources = {name: _source(name, given, for_asyncio) for name, given in databases.items()}
         self.keys_in, self.call_timeout, self.for_asyncio = keys_in, call_timeout, for_asyncio
         self.directory, self.failures = Directory(self.calls.link), Failures(self.calls.link)
-        self.timing, self.sharing_rule = Timing(), SharingRule()
+        self.attestations, self.timing, self.sharing_rule = Attestations(self.directory), Timing(), SharingRule()
         self._releases: set[Future[None]] = set()
         self._closed = threading.Event()
         at_fork(self, lambda setup: setup._releases.clear())

@@ -165,10 +165,15 @@ class Report(NamedTuple):
     message: str = ""
     severity: str = ""
     routine: str = ""
+    context: str = ""
+    """Only a driver that `gives_all_rows` tells it."""
 
 
 class PostgresDriver(Driver):
-    """A driver for PostgreSQL. `run` gets several statements only if their rows are not needed."""
+    """A driver for PostgreSQL."""
+
+    gives_all_rows = False
+    """`run` returns the rows of several statements. Otherwise it gets several only if their rows are not needed."""
 
     @abstractmethod
     def status(self) -> Status:

@@ -18,6 +18,7 @@ class Psycopg(PostgresDriver):
     """After `begin` the connection is in autocommit mode, so that psycopg sends no BEGIN of its own."""
 
     errors = (psycopg.Error,)
+    gives_all_rows = True
 
     def __init__(self, raw: Any) -> None:
         super().__init__(raw)
@@ -94,7 +95,8 @@ class Psycopg(PostgresDriver):
             return Report()
         said = error.diag
         message = said.message_primary or str(error)
-        return Report(error.sqlstate or "", message, said.severity_nonlocalized or "", said.source_function or "")
+        severity, routine = said.severity_nonlocalized or "", said.source_function or ""
+        return Report(error.sqlstate or "", message, severity, routine, said.context or "")
 
     def with_values(self, query: Any, values: Any) -> str:
         kind = psycopg.AsyncClientCursor if self.is_async else psycopg.ClientCursor

@@ -1,0 +1,68 @@
+"""Reads what an agent's look would find, in the round trip that prepares a branch. Without that the agent looks.
+
+docs/reference/sql-branches.md explains the statements.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+from .._drivers import PostgresDriver, Status, filled
+from .directory import Directory
+from .formats import tag_of, write_attestation
+from .state import log
+
+REFUSAL_PAUSE_S = 60.0
+"""How long a database is not asked again after it has refused the marks."""
+_SERVER = (
+    "SELECT CASE WHEN pg_has_role(%s::oid, current_user, "
+    "CASE WHEN current_setting('server_version_num')::int4 < 160000 THEN 'MEMBER' ELSE 'SET' END) "
+    "AND current_setting('client_min_messages') <> 'error' "
+    "THEN concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), current_database()) END"
+)
+"""Names the server and the database, if the agent may finish the branch and warnings arrive."""
+_MARKS = (
+    "SELECT concat_ws(' ', incarnation, bits, log_position, low_counter, low_seq) "
+    "FROM covenant_agent.mark WHERE tag = %s AND log = %s"
+)
+"""It follows the prepare, so that a missing right does not fail the branch."""
+
+
+class Attestations:
+    """Asks the databases whose agents want that."""
+
+    def __init__(self, directory: Directory) -> None:
+        self._directory = directory
+        self._ask_again_at: dict[str, float] = {}
+
+    async def prepare(self, driver: PostgresDriver, database: str, statements: Sequence[str]) -> bytes:
+        """Runs statements of which the last is PREPARE TRANSACTION. It returns the word for the list, or an empty one."""
+        entry = self._directory.cached(database)
+        if not (entry and entry.role and driver.gives_all_rows) or time.monotonic() < self._ask_again_at.get(database, 0):
+            await driver.end("; ".join(statements))
+            return b""
+        *first, prepare = statements
+        text = "; ".join([*first, filled(_SERVER, [entry.role]), prepare, filled(_MARKS, [tag_of(database), entry.log])])
+        notices: list[str] = []
+        asked_ms, stop_hearing = entry.now_ms(), driver.hear_notices(notices.append)
+        try:
+            rows = (await driver.run(text)).rows[len(first) :]
+        except driver.errors as error:
+            said = driver.report(error)
+            # A deferred trigger fails in the prepare, and its errors have a context.
+            if said.state != "42501" or said.context or "mark" not in said.message or driver.status() is not Status.IDLE:
+                raise
+            self._pause(database)
+            return b""
+        finally:
+            stop_hearing()
+        texts = [value if isinstance(value, bytes) else str(value).encode() for (value,) in rows if value is not None]
+        # A cancelled wait for a standby gives only a warning.
+        return write_attestation(asked_ms, entry.role, b" ".join(texts[::-1])) if len(texts) == 2 and not notices else b""
+
+    def _pause(self, database: str) -> None:
+        if database not in self._ask_again_at:
+            advice = "GRANT SELECT ON covenant_agent.mark to the application"
+            log.warning("each commit in %s takes a round trip more; %s", database, advice)
+        self._ask_again_at[database] = time.monotonic() + REFUSAL_PAUSE_S
