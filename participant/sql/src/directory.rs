@@ -320,3 +320,34 @@ fn program_name() -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.replace(|c: char| !c.is_ascii_graphic(), "_")
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_answer_that_is_due_makes_its_user_wait_for_the_renewal() {
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Client::new(&format!("http://{}", silent.local_addr().unwrap())).unwrap();
+        let directory = Directory::new(client);
+        let is_ready_with = |left: Duration| {
+            let received = Instant::now();
+            let answer = Answer {
+                log: Lineage(1),
+                identity: 2,
+                role: None,
+                clock: 3,
+                received,
+                renew: received + left,
+            };
+            directory.answers().insert("orders".into(), answer);
+            directory.get("orders", None, BRIEF_WAIT).now_or_never().is_some()
+        };
+        assert!(is_ready_with(AHEAD));
+        timeout(ABANDON_TIME, silent.accept()).await.unwrap().unwrap();
+        assert!(!is_ready_with(Duration::ZERO));
+    }
+}

@@ -15,9 +15,9 @@ const SERVER: &str = "SELECT CASE WHEN pg_has_role($1::oid, current_user, \
     AND current_setting('synchronous_standby_names') = '' \
     THEN concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), current_database()) END";
 
-/// It follows the prepare, so that its failure does not fail the branch.
+/// It follows the prepare, so that its failure does not fail the branch. A standby may have been named meanwhile.
 const MARKS: &str = "SELECT concat_ws(' ', incarnation, bits, log_position, low_counter, low_seq) \
-    FROM covenant_agent.mark WHERE tag = $1 AND log = $2";
+    FROM covenant_agent.mark WHERE tag = $1 AND log = $2 AND current_setting('synchronous_standby_names') = ''";
 
 /// Sends `before` and then `prepare`. The branch is prepared unless one of these fails.
 pub(super) async fn prepare(

@@ -20,6 +20,9 @@ final class Attestations {
 
   private static final Pattern OID = Pattern.compile("[1-9][0-9]{0,9}");
 
+  /** It has one line. A deferred trigger fails in the prepare, and its errors have a second one. */
+  private static final Pattern ABOUT_MARKS = Pattern.compile(".*\\bmark\\b.*");
+
   /** The roles of the agents that want attestations. */
   private final Map<String, String> roles = new ConcurrentHashMap<>();
 
@@ -64,7 +67,7 @@ final class Attestations {
     } catch (SQLException e) {
       // If the error came earlier after all, the look finds no branch.
       if (!"42501".equals(e.getSQLState())
-          || !Pattern.compile("\\bmark\\b").matcher(String.valueOf(e.getMessage())).find()
+          || !ABOUT_MARKS.matcher(String.valueOf(e.getMessage())).matches()
           || !Pgjdbc.canCommit(branch.connection())) {
         throw e;
       }
