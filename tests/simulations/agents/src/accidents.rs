@@ -180,10 +180,13 @@ impl World {
     }
 
     /// Once outcomes have expired, an old copy is found only if it has acknowledged something and has no proof at all.
+    pub(crate) fn hides_expired(&self, at: usize, acknowledged: Option<Xid>) -> bool {
+        acknowledged.is_none() || !self.databases[at].proofs().is_empty()
+    }
+
     pub(crate) fn excuse_expired(&mut self, at: usize, acknowledged: Option<Xid>) {
-        let database = &self.databases[at];
-        let is_excused = acknowledged.is_none() || !database.proofs().is_empty();
-        for id in database.those(|branch| branch.state == State::Lost) {
+        let is_excused = self.hides_expired(at, acknowledged);
+        for id in self.databases[at].those(|branch| branch.state == State::Lost) {
             if self.has_expired && !self.servers[0].has_retained(&id.transaction_id) {
                 self.accidents.0.excused.entry(id).or_insert(is_excused);
             }

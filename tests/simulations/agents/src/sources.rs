@@ -158,8 +158,10 @@ impl Sources<Ended> for Servers<'_> {
         let lists = self.world.setup.lists_commits && !self.world.has(Plant::NewestOnly);
         let list = |this: &mut Self| {
             // After a restart, the coordinator has an expired outcome again until it deletes it once more.
-            if this.world.agents[this.agent].server == 0 {
-                let acknowledged = this.server().machine.last_acknowledged(&name(this.at()));
+            // A copy that hides nothing yet is judged at its report, because a commit or a retirement may come first.
+            let acknowledged = this.server().machine.last_acknowledged(&name(this.at()));
+            if this.world.agents[this.agent].server == 0 && this.world.hides_expired(this.at(), acknowledged)
+            {
                 this.world.excuse_expired(this.at(), acknowledged);
             }
             Ok(lists.then(|| this.page(log, mark.unwrap_or_default(), after)))

@@ -21,7 +21,7 @@ fn random_runs_keep_every_promise_and_meet_every_situation() {
 fn the_seeds_that_have_failed_pass() {
     for seed in [
         110_121, 279_707, 1_103, 3_245, 10_763, 12_801, 53_809, 70_453, 100_855, 105_101, 132_573, 163_909,
-        595_827, 741_969, 37_697, 326_577, 520_305, 556_523,
+        595_827, 741_969, 37_697, 326_577, 520_305, 556_523, 244_371,
     ] {
         assert_eq!(run(&format!("--from {seed} --seeds 1")), Ok(1));
     }
