@@ -328,6 +328,10 @@ func (m *mysqlSession) prepare(ctx context.Context, _ bool) *Error {
 	if !m.hasProof {
 		err = m.insertMatching(ctx, "proof", proof, m.identity)
 	}
+	// The block has inserted it, and a wrapper around the driver has hidden the second result.
+	if m.takesBlocks && errorNumber(err) == myDuplicate {
+		err = nil
+	}
 	if err == nil {
 		err = m.endXA(ctx)
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"net"
 	"net/url"
@@ -24,11 +25,16 @@ func (c editedConn) Write(data []byte) (int, error) {
 	return c.Conn.Write(c.edit(data))
 }
 
-// editedShop has one connection to stock, which must be MariaDB. An edit must keep the length of its packet.
-func editedShop(t *testing.T, edit func([]byte) []byte) (*shop, *sql.DB) {
+func stockConfig(t *testing.T) *mysql.Config {
 	address, config := must(url.Parse(env(t, "STOCK_URL"))), mysql.NewConfig()
 	config.Addr, config.User, config.DBName = address.Host, address.User.Username(), address.Path[1:]
 	config.Passwd, _ = address.User.Password()
+	return config
+}
+
+// editedShop has one connection to stock, which must be MariaDB. An edit must keep the length of its packet.
+func editedShop(t *testing.T, edit func([]byte) []byte) (*shop, *sql.DB) {
+	config := stockConfig(t)
 	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, network, address)
 		return editedConn{conn, edit}, err
@@ -64,6 +70,36 @@ func TestABranchOfMariaDBEndsInFourRoundTrips(t *testing.T) {
 		equal(t, timeouts(), before)
 	}
 	equal(t, s.items(), "[0 1 2] [0 1 2]")
+}
+
+// These wrap a driver as some tracing packages do, whose rows show only the first result.
+type (
+	firstResultConnector struct{ driver.Connector }
+	firstResultConn      struct{ wrappedConn }
+	wrappedConn          interface {
+		driver.Conn
+		driver.ExecerContext
+		driver.QueryerContext
+	}
+)
+
+func (c firstResultConnector) Connect(ctx context.Context) (driver.Conn, error) {
+	conn, err := c.Connector.Connect(ctx)
+	wrapped, _ := conn.(wrappedConn)
+	return firstResultConn{wrapped}, err
+}
+
+func (c firstResultConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
+	rows, err := c.wrappedConn.QueryContext(ctx, query, args)
+	return struct{ driver.Rows }{rows}, err
+}
+
+func TestADriverThatShowsOnlyTheFirstResultCommits(t *testing.T) {
+	db := sql.OpenDB(firstResultConnector{must(mysql.NewConnector(stockConfig(t)))})
+	t.Cleanup(func() { succeed(t, db.Close()) })
+	s := newShop(t, func(c *Config) { c.Databases["stock"] = MySQL(db) })
+	succeed(t, s.run("", s.inserting(1)))
+	equal(t, s.items(), "[1] [1]")
 }
 
 func TestABranchThatStaysAttachedIsRolledBack(t *testing.T) {
