@@ -27,7 +27,7 @@ final class LastingChanges {
               + ("(" + NAME + "(?:\\." + NAME + ")?)"));
 
   /** This rollback undoes nothing, but gives the warning. */
-  private static final List<String> CHECK = List.of("SAVEPOINT covenant", "ROLLBACK TO covenant");
+  static final List<String> CHECK = List.of("SAVEPOINT covenant", "ROLLBACK TO covenant");
 
   /** An empty name says that this is MySQL, or that the session has had no temporary table. */
   private static final String SUSPECTS =

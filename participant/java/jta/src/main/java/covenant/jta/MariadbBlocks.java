@@ -8,9 +8,12 @@ import java.util.List;
  * outside, where a proxy sees them.
  */
 final class MariadbBlocks {
-  /** It ends a block with the error {@link MysqlErrors#SIGNALLED}. */
+  /** These end a block with the error {@link MysqlErrors#SIGNALLED}. */
   static final String STOP_UNLESS_ONE_ROW =
       "IF ROW_COUNT() <> 1 THEN SIGNAL SQLSTATE '45000'; END IF";
+
+  static final String STOP_AT_A_WARNING =
+      "IF @@warning_count > 0 THEN SIGNAL SQLSTATE '45000'; END IF";
 
   private MariadbBlocks() {}
 

@@ -196,7 +196,8 @@ final class MysqlBranch extends Branch {
 
   private void checkTables() throws SQLException {
     if (isMariadb) {
-      MysqlHome.run(this, home -> checkInBlock(home, List.of()));
+      MysqlHome.run(this, home -> lastingChanges.checkInBlockAfter(sessionRows.deletions(home)));
+      sessionRows.forget();
     } else {
       sessionRows.delete();
       lastingChanges.check();
@@ -204,16 +205,21 @@ final class MysqlBranch extends Branch {
   }
 
   /**
-   * It returns false for a wrong database or a missing right. The single steps then find the
-   * agent's tables, or the error that matters most. The proof comes first, because a second DELETE
-   * of the session's row would lock a gap.
+   * It returns false for a warning, a wrong database or a missing right. The single steps then find
+   * the agent's tables, or the error that matters most. The check comes first, because a failure of
+   * the proof could roll the branch back. The session's row goes last, because a second DELETE
+   * would lock a gap.
    */
   private boolean checkTablesWithProof() throws SQLException {
     MysqlHome home = source.home;
+    List<String> statements = new ArrayList<>(LastingChanges.CHECK);
+    statements.add(MariadbBlocks.STOP_AT_A_WARNING);
+    statements.add(home.matching(home.proof(xaId()), identity));
+    statements.add(MariadbBlocks.STOP_UNLESS_ONE_ROW);
+    statements.addAll(sessionRows.deletions(home));
     try {
-      checkInBlock(
-          home,
-          List.of(home.matching(home.proof(xaId()), identity), MariadbBlocks.STOP_UNLESS_ONE_ROW));
+      run(MariadbBlocks.of(statements));
+      sessionRows.forget();
       return true;
     } catch (SQLException e) {
       if (e.getErrorCode() == MysqlErrors.SIGNALLED || MysqlHome.isElsewhere(e)) {
@@ -221,13 +227,6 @@ final class MysqlBranch extends Branch {
       }
       throw e;
     }
-  }
-
-  private void checkInBlock(MysqlHome home, List<String> first) throws SQLException {
-    List<String> statements = new ArrayList<>(first);
-    statements.addAll(sessionRows.deletions(home));
-    lastingChanges.checkInBlockAfter(statements);
-    sessionRows.forget();
   }
 
   @Override

@@ -51,14 +51,33 @@ class MariadbEndingTest extends WithItems {
 
   @ParameterizedTest
   @EnumSource(names = {"MARIADB", "CONNECTOR_J"})
-  void aBranchThatStaysAttachedIsSeen(Driver driver) throws Exception {
+  void aBranchThatStaysAttachedIsRolledBack(Driver driver) throws Throwable {
+    try (var tap = driver.tap();
+        Shop shop = driver.shopBehind(tap)) {
+      tap.replace("pseudo_slave_mode = 1", "pseudo_slave_mode = 0");
+      shop.assertAborts("NOT_DETACHED", () -> shop.insertBoth(1));
+      assertItems();
+    }
+  }
+
+  @ParameterizedTest
+  @EnumSource(names = {"MARIADB", "CONNECTOR_J"})
+  void noProofIsTriedBeforeAPartialEffectIsFound(Driver driver) throws Throwable {
+    Servers.table("stock", "jta_old", "(id int) ENGINE = MyISAM");
+    Servers.sql(
+        "stock",
+        "CREATE TRIGGER jta_deadlock BEFORE INSERT ON covenant_proof FOR EACH ROW"
+            + " SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213");
     try (Shop shop = driver.shop()) {
-      shop.jta.begin();
-      shop.insertBoth(1);
-      Branch stock = shop.covenant.transaction().core.branches().get(1);
-      stock.run("XA END " + stock.xaId().forMysql());
-      stock.run("XA PREPARE " + stock.xaId().forMysql());
-      assertEquals("1", new MysqlTimeouts(stock).restoreAndSelect("@@in_transaction"));
+      shop.assertAborts(
+          "NOT_TRANSACTIONAL",
+          () -> {
+            shop.insertBoth(1);
+            shop.sql("stock", "INSERT INTO jta_old VALUES (1)");
+          });
+    } finally {
+      Servers.sql("stock", "DROP TRIGGER jta_deadlock");
+      Servers.sql("stock", "DROP TABLE jta_old");
     }
   }
 

@@ -13,6 +13,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.UnaryOperator;
 
 /**
  * A TCP proxy to one of the test's servers. It holds up requests with a text, or loses their
@@ -27,6 +28,7 @@ public final class Tap implements AutoCloseable {
   private final AtomicInteger caught = new AtomicInteger();
   private final CountDownLatch released = new CountDownLatch(1);
   private final StringBuffer requests = new StringBuffer();
+  private volatile UnaryOperator<String> edit = request -> request;
   private volatile String wanted;
   private volatile boolean holds;
   private volatile boolean refuses;
@@ -52,6 +54,11 @@ public final class Tap implements AutoCloseable {
   /** Requests with this text arrive, and their connection then carries no more answers. */
   public void loseAnswersTo(String text) {
     wanted = text;
+  }
+
+  /** Requests arrive with another text of the same length, if one read has all of it. */
+  public void replace(String text, String other) {
+    edit = request -> request.replace(text, other);
   }
 
   /** New connections are closed at once until {@link #release}, as if the server were down. */
@@ -145,7 +152,10 @@ public final class Tap implements AutoCloseable {
           }
         }
         tail = seen.substring(Math.max(0, seen.length() - OVERLAP));
-        if (isRequest || !isDeaf.get()) {
+        if (isRequest) {
+          String request = new String(bytes, 0, count, ISO_8859_1);
+          to.getOutputStream().write(edit.apply(request).getBytes(ISO_8859_1));
+        } else if (!isDeaf.get()) {
           to.getOutputStream().write(bytes, 0, count);
         }
       }
