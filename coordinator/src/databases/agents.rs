@@ -24,6 +24,9 @@ pub(crate) const MAX_REPORTED_BRANCHES: usize = 1_000;
 /// The most admin commands that wait for the result from one agent.
 const MAX_COMMANDS: usize = 64;
 
+/// How long libraries are asked for attestations after an agent's sweep has named its role.
+const ATTESTING_MS: u64 = 5_000;
+
 /// The most known databases that an error names.
 const MAX_NAMED: usize = 20;
 
@@ -97,8 +100,8 @@ pub(crate) struct Agents {
     last_stream: u64,
     /// The known participants that an application has asked about as a database, even if no agent has reported.
     pub(crate) used: BTreeSet<Name>,
-    /// The roles of the agents that accept attestations (A26).
-    attesting: BTreeMap<Name, u32>,
+    /// The roles of the agents that accept attestations (A26), and when each expires.
+    attesting: BTreeMap<Name, (u32, UnixMillis)>,
     /// Transactions that were aborted because an agent found one of their branches past its deadline.
     pub(crate) sweep_aborts: u64,
 }
@@ -155,16 +158,19 @@ impl Agents {
         Err(refusal::new(Code::ResourceExhausted, "BOUND_REACHED", why))
     }
 
-    /// Notes what an agent has said with GetLog.
-    pub(crate) fn note_attesting(&mut self, name: &Name, role: Option<u32>) {
-        match role.filter(|_| self.attesting.len() < MAX_DATABASES || self.attesting.contains_key(name)) {
-            Some(role) => self.attesting.insert(name.clone(), role),
-            None => self.attesting.remove(name),
-        };
+    /// Notes the role in a GetLog. One without a role changes nothing, because an agent that stands by sends those.
+    pub(crate) fn note_attesting(&mut self, name: &Name, role: u32, now: UnixMillis) {
+        if self.attesting.remove(name).is_none() {
+            self.attesting.retain(|_, (_, until)| now < *until);
+        }
+        if self.attesting.len() < MAX_DATABASES {
+            self.attesting.insert(name.clone(), (role, now + ATTESTING_MS));
+        }
     }
 
-    pub(crate) fn attesting(&self, name: &Name) -> Option<u32> {
-        self.attesting.get(name).copied()
+    pub(crate) fn attesting(&self, name: &Name, now: UnixMillis) -> Option<u32> {
+        let (role, until) = *self.attesting.get(name)?;
+        (now < until).then_some(role)
     }
 
     /// Keeps the report of an XA resource, which has no stream.
@@ -308,5 +314,24 @@ fn end(stream: Option<(u64, Stream)>, why: &str) {
     if let Some((_, stream)) = stream {
         // The agent may have hung up.
         let _ = stream.end.send(Status::aborted(why));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_role_expires_and_then_leaves_its_room() {
+        let (mut agents, name) = (Agents::default(), |at| Name::new(&format!("db{at}")).unwrap());
+        for at in 0..=MAX_DATABASES {
+            agents.note_attesting(&name(at), 7, 0);
+        }
+        let (first, last) = (name(0), name(MAX_DATABASES));
+        assert_eq!(agents.attesting(&first, ATTESTING_MS - 1), Some(7));
+        assert_eq!(agents.attesting(&first, ATTESTING_MS), None);
+        assert_eq!(agents.attesting(&last, 0), None);
+        agents.note_attesting(&last, 8, ATTESTING_MS);
+        assert_eq!(agents.attesting(&last, ATTESTING_MS), Some(8));
     }
 }

@@ -147,7 +147,7 @@ impl Coordinator {
         self.log_as(None).await
     }
 
-    /// With a role, libraries are asked for attestations until the next call without one.
+    /// With a role, libraries are asked for attestations during the next few seconds.
     pub(crate) async fn log_as(&self, role: Option<u32>) -> Result<Log, Error> {
         let database = self.name.to_string();
         let ask = async {

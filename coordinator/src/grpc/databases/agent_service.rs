@@ -63,7 +63,9 @@ impl AgentService for AgentApi {
         let role = request.metadata().get(ROLE_HEADER);
         let role = role.and_then(|text| text.to_str().ok()?.parse().ok());
         let describe = move |driver: &mut Driver| {
-            driver.databases.agents.note_attesting(&name, role);
+            if let Some(role) = role {
+                driver.databases.agents.note_attesting(&name, role, unix_millis());
+            }
             driver
                 .databases
                 .losses

@@ -43,7 +43,7 @@ impl DatabaseService for DatabaseApi {
             let identity = driver
                 .identity(&name)
                 .ok_or_else(|| driver.databases.agents.unknown(&name))?;
-            let role = driver.databases.agents.attesting(&name);
+            let role = driver.databases.agents.attesting(&name, unix_millis());
             driver.databases.agents.used.insert(name);
             let answer = GetDatabaseResponse {
                 log: Some(ids::lineage(driver.machine.lineage())),
