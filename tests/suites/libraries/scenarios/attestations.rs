@@ -14,6 +14,7 @@ use crate::shop::Shop;
 use crate::wire::Wire;
 
 const MAX_AGE: Duration = Duration::from_secs(1);
+const LONGER_THAN_A_SWEEP: Duration = Duration::from_millis(1_200);
 
 /// Servers whose agents accept attestations.
 struct Attesting {
@@ -69,16 +70,23 @@ impl Attesting {
         Ok(())
     }
 
-    /// Holds a transaction's Execute, and rolls its branch back after this time.
-    async fn loses_a_branch(&self, service: &Service, after: Duration) -> Result<Running> {
+    async fn marks(&self) -> Result<String> {
+        let marks =
+            "SELECT concat_ws(' ', log_position, low_seq) FROM covenant_agent.mark WHERE tag ~ '^[0-9a-f]+$'";
+        self.orders.value(marks).await
+    }
+
+    /// Holds a transaction's Execute, and rolls its branch back after this time. It also returns the marks at that time.
+    async fn loses_a_branch(&self, service: &Service, after: Duration) -> Result<(Running, String)> {
         service.line.cut(Cut::HoldUp);
         let mut running = service.run(&write("lost"));
         running.reaches(self.shop.has_prepared(1)).await?;
         let id = XaId::parse(&self.orders.prepared().await?[0]).context("the id is malformed")?;
         tokio::time::sleep(after).await;
         self.orders.roll_back_manually(&id).await?;
+        let marks = self.marks().await?;
         service.line.heal(Cut::HoldUp);
-        Ok(running)
+        Ok((running, marks))
     }
 }
 
@@ -167,16 +175,22 @@ pub(super) async fn an_attestation_needs_the_rights_of_both_roles(stage: &mut St
     orders
         .admin("GRANT SELECT ON covenant_agent.mark TO till")
         .await?;
-    let service = site.service(url).await?;
+    let service = site.service(url.clone()).await?;
     site.until_attested(&service, &plain).await?;
     orders.admin(&format!("REVOKE till FROM {agent}")).await?;
     is_not_allowed(service.run(&write("refused"))).await?;
     site.shop.settles().await?;
 
+    // Only the role of the branch may use the agent's schema, and that role ends with the prepare.
+    let gate = format!("CREATE ROLE gate LOGIN NOINHERIT IN ROLE till; GRANT till TO {agent}");
+    orders.admin(&gate).await?;
+    let gated = site.service(url.replace("//till@", "//gate@")).await?;
+    let as_till = Script::default().sql(ORDERS, "SET LOCAL ROLE till");
+    let as_till = as_till.insert(ORDERS, "attested").insert(STOCK, "attested");
+    ensure!(site.looks_at(&gated, &as_till).await?, "it did not look");
+
     // The role that counts is the one at the prepare, and not the session's.
-    orders
-        .admin(&format!("GRANT till TO {agent}; ALTER ROLE till SUPERUSER"))
-        .await?;
+    orders.admin("ALTER ROLE till SUPERUSER").await?;
     site.until_attested(&service, &plain).await?;
     let as_other = write("refused").sql(ORDERS, "SET LOCAL ROLE other");
     is_not_allowed(service.run(&as_other)).await?;
@@ -226,19 +240,28 @@ pub(super) async fn only_a_fresh_attestation_turns_an_accident_into_a_loss(stage
     let mut site = Attesting::start(stage).await?;
     let service = site.service(site.orders.url()).await?;
     site.until_attested(&service, &write("attested")).await?;
-    site.loses_a_branch(&service, MAX_AGE)
-        .await?
-        .fails_with("BRANCH_MISSING")
-        .await?;
-    site.shop.settles().await?;
+    // New marks would lead to a look at any age.
+    let began = std::time::Instant::now();
+    loop {
+        ensure!(began.elapsed() < WAIT_LIMIT, "the marks never stay");
+        let before = site.marks().await?;
+        tokio::time::sleep(LONGER_THAN_A_SWEEP).await;
+        if site.marks().await? != before {
+            continue;
+        }
+        let (running, after) = site.loses_a_branch(&service, MAX_AGE).await?;
+        running.fails_with("BRANCH_MISSING").await?;
+        site.shop.settles().await?;
+        if after == before {
+            break;
+        }
+    }
 
     site.until_attested(&service, &write("attested")).await?;
     eventually(async || {
         site.shop.databases.nothing_prepared().await?;
-        site.loses_a_branch(&service, Duration::ZERO)
-            .await?
-            .fails_with("HEURISTIC")
-            .await
+        let (running, _) = site.loses_a_branch(&service, Duration::ZERO).await?;
+        running.fails_with("HEURISTIC").await
     })
     .await?;
     site.shop.expect_in(STOCK, "lost");

@@ -51,7 +51,7 @@ class Attestations:
         except driver.errors as error:
             said = driver.report(error)
             # A deferred trigger fails in the prepare, and its errors have a context.
-            if said.state != "42501" or said.context or "mark" not in said.message or driver.status() is not Status.IDLE:
+            if said.state != "42501" or said.context or driver.status() is not Status.IDLE:
                 raise
             self._pause(database)
             return b""

@@ -20,8 +20,12 @@ final class Attestations {
 
   private static final Pattern OID = Pattern.compile("[1-9][0-9]{0,9}");
 
-  /** It has one line. A deferred trigger fails in the prepare, and its errors have a second one. */
-  private static final Pattern ABOUT_MARKS = Pattern.compile(".*\\bmark\\b.*");
+  /**
+   * The refusal of the table has one line, and that of the schema also a position. A deferred
+   * trigger fails in the prepare, and its errors have a second line.
+   */
+  private static final Pattern ABOUT_MARKS =
+      Pattern.compile(".*\\bmark\\b.*|.*\\bcovenant_agent\\b(?s).*");
 
   /** The roles of the agents that want attestations. */
   private final Map<String, String> roles = new ConcurrentHashMap<>();
