@@ -1,5 +1,9 @@
 //! Votes without a look, and the cases in which the agent must still look (A26).
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+
 use covenant_agent::xa::XaId;
 use covenant_tests::databases::{Database, Dump, ORDERS, STOCK, Setup};
 use covenant_tests::faults::Cut;
@@ -280,8 +284,16 @@ pub(super) async fn a_cancelled_wait_for_a_standby_gives_no_attestation(stage: &
     let mut site = Attesting::start(stage).await?;
     let (orders, service) = (site.orders.clone(), site.service(site.orders.url()).await?);
     let quiet = write("attested").sql(ORDERS, "SET LOCAL client_min_messages = error");
+    // The agent may look for other reasons, so the test sees what the library sends.
+    let has_attested = Arc::new(AtomicBool::new(false));
+    let seen = has_attested.clone();
+    service.line.tap(Box::new(move |chunk| {
+        seen.fetch_or(String::from_utf8_lossy(&chunk.bytes).contains(" attest:"), SeqCst);
+        Box::pin(async { Some(chunk.bytes) })
+    }));
     for script in [write("attested"), quiet] {
         site.until_attested(&service, &write("attested")).await?;
+        ensure!(has_attested.swap(false, SeqCst), "the tap has seen nothing");
         wait_for_an_absent_standby(&orders).await?;
         let mut running = service.run(&script);
         let finds = async |sql: &str| {
@@ -296,6 +308,7 @@ pub(super) async fn a_cancelled_wait_for_a_standby_gives_no_attestation(stage: &
             .await?;
         name_standbys(&orders, "").await?;
         running.is("committed").await?;
+        ensure!(!has_attested.load(SeqCst), "it has attested");
         site.shop.gained(&["attested"]).await?;
     }
     Ok(())

@@ -66,8 +66,8 @@ class MariadbEndingTest extends WithItems {
     Servers.table("stock", "jta_old", "(id int) ENGINE = MyISAM");
     Servers.sql(
         "stock",
-        "CREATE TRIGGER jta_deadlock BEFORE INSERT ON covenant_proof FOR EACH ROW"
-            + " SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213");
+        "CREATE TRIGGER jta_tried BEFORE INSERT ON covenant_proof FOR EACH ROW"
+            + " INSERT INTO jta_old VALUES (2)");
     try (Shop shop = driver.shop()) {
       shop.assertAborts(
           "NOT_TRANSACTIONAL",
@@ -75,8 +75,9 @@ class MariadbEndingTest extends WithItems {
             shop.insertBoth(1);
             shop.sql("stock", "INSERT INTO jta_old VALUES (1)");
           });
+      assertEquals(List.of("1"), Servers.sql("stock", "SELECT id FROM jta_old"));
     } finally {
-      Servers.sql("stock", "DROP TRIGGER jta_deadlock");
+      Servers.sql("stock", "DROP TRIGGER jta_tried");
       Servers.sql("stock", "DROP TABLE jta_old");
     }
   }
