@@ -234,7 +234,11 @@ pub(super) async fn the_attestation_of_a_copy_is_a_plain_abort(stage: &mut Stage
     own.run(&keyed).is("committed").await?;
     site.shop.expect_in(STOCK, "twice");
     let proofs = "SELECT count(*) FROM covenant_agent.proof";
-    eventually(async || Ok(ensure!(orders.number(proofs).await? == 0, "a proof is left"))).await?;
+    eventually(async || {
+        ensure!(orders.number(proofs).await? == 0, "a proof is left");
+        Ok(())
+    })
+    .await?;
     dump.load(&orders).await?;
     own.run(&keyed).is("failed|heuristic").await?;
     site.shop.settles().await
@@ -297,7 +301,8 @@ pub(super) async fn a_cancelled_wait_for_a_standby_gives_no_attestation(stage: &
         wait_for_an_absent_standby(&orders).await?;
         let mut running = service.run(&script);
         let finds = async |sql: &str| {
-            Ok::<_, anyhow::Error>(ensure!(orders.number(sql).await? > 0, "{sql} finds nothing"))
+            ensure!(orders.number(sql).await? > 0, "{sql} finds nothing");
+            Ok(())
         };
         let cancel = "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity \
             WHERE wait_event = 'SyncRep' AND query LIKE '%PREPARE TRANSACTION%'";
