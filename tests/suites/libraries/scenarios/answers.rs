@@ -42,7 +42,7 @@ struct Watch {
 /// The way to a database. It has two proxies, so that the application's end can break while the server's end stays open.
 struct Way {
     near: Proxy,
-    _far: Proxy,
+    far: Proxy,
     watch: Arc<Mutex<Watch>>,
 }
 
@@ -63,11 +63,7 @@ impl Way {
             })
         }));
         let near = Proxy::start(far.address()).await?;
-        Ok(Self {
-            near,
-            _far: far,
-            watch,
-        })
+        Ok(Self { near, far, watch })
     }
 
     /// Runs the script until its COMMIT or the answer is stuck.
@@ -186,6 +182,8 @@ pub(super) async fn a_commit_alone_is_never_denied(stage: &mut Stage) -> Result<
             let label = format!("alone {moment:?} {goes_on}");
             let script = only(name, &label);
             let (running, stuck) = ways[at].hold(moment, &service, &script).await?;
+            // The server may still answer an earlier message. If that met the reset, the COMMIT would be lost.
+            ways[at].far.cut(Cut::HoldBoth);
             ways[at].reset();
             let answer = running.fails_with("CONNECTION_LOST").await?;
             let advice = format!("look for its changes in {name} once that session has ended");
@@ -196,6 +194,7 @@ pub(super) async fn a_commit_alone_is_never_denied(stage: &mut Stage) -> Result<
                 drop(stuck);
             }
             let has_committed = has(stage.shop.databases.both()[at], &label).await?;
+            ways[at].far.heal(Cut::HoldBoth);
             ensure!(
                 has_committed == (goes_on || moment == Break::After),
                 "{name}: {label}"
