@@ -24,6 +24,9 @@ pub const MAX_LISTED_BRANCHES: usize = 32;
 /// The most bytes that the lists of one transaction have together.
 pub const MAX_LISTS_BYTES: usize = 4 << 10;
 
+/// The most databases in which one transaction can prepare, because the shortest list has 88 bytes.
+pub const MAX_WRITTEN_DATABASES: usize = MAX_LISTS_BYTES / 88;
+
 /// The most bytes of an encoded tree.
 pub const MAX_TREE_BYTES: usize = 1 << 10;
 

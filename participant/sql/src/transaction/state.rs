@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use covenant_agent::xa::MAX_WRITTEN_DATABASES;
 use covenant_client::TraceContext;
 use covenant_rules::TransactionId;
 use futures_util::FutureExt;
@@ -63,6 +64,8 @@ pub(super) struct State {
     pub(super) phase: Phase,
     /// At most one for each database.
     pub(super) branches: Vec<Arc<Branch>>,
+    /// How many of them are certain to be prepared.
+    writers: usize,
     pub(super) levels: Levels,
     /// How many children have ended without their databases knowing yet.
     pub(super) children_ending: usize,
@@ -95,6 +98,8 @@ pub(super) struct Branch {
     pub(super) session: tokio::sync::Mutex<Option<Box<dyn Session>>>,
     /// How many of the open children have their savepoint here. It changes only under the lock of the session.
     pub(super) savepoints: AtomicUsize,
+    /// Whether it counts in [`State::writers`].
+    is_writer: AtomicBool,
     failures: Mutex<Failures>,
 }
 
@@ -104,6 +109,7 @@ impl Branch {
             database: database.clone(),
             session: tokio::sync::Mutex::default(),
             savepoints: AtomicUsize::new(0),
+            is_writer: false.into(),
             failures: Mutex::default(),
         }
     }
@@ -255,6 +261,22 @@ impl Shared {
             )),
         });
         changed.flatten()
+    }
+
+    /// Notes that this branch will be prepared. It fails the transaction as soon as its commit could not name them all.
+    pub(super) fn count_writer(&self, branch: &Branch) -> Result<(), Error> {
+        if branch.is_writer.swap(true, SeqCst) {
+            return Ok(());
+        }
+        let mut state = self.state();
+        state.writers += 1;
+        if state.writers <= MAX_WRITTEN_DATABASES || !self.has_coordinator() {
+            return Ok(());
+        }
+        let why = format!(
+            "the transaction writes to more than {MAX_WRITTEN_DATABASES} databases; split the work into smaller transactions"
+        );
+        Err(state.doom.get_or_insert(Error::Misuse(why)).clone())
     }
 
     /// Keeps the transaction from committing.

@@ -8,6 +8,7 @@ mod services;
 mod single;
 mod statements;
 mod tenants;
+mod wide;
 
 use std::fmt::Debug;
 

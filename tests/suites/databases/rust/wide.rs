@@ -1,0 +1,51 @@
+//! Transactions over many databases.
+
+use covenant_sql::Covenant;
+use covenant_tests::databases::{Database, ORDERS};
+use covenant_tests::prelude::*;
+
+use super::fails;
+
+const MOST: usize = 46;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_databases_that_it_writes_to_count_and_one_too_many_is_refused_at_once() -> Result<()> {
+    let server =
+        Database::postgres(ORDERS, &["max_connections=400", "max_prepared_transactions=100"]).await?;
+    server.run("CREATE TABLE item (n int)").await?;
+    let directory = scratch()?;
+    let names = Vec::from_iter((0..60).map(|at| format!("shard{at}")));
+    // One database may have several names, and each has a branch of its own.
+    let with = |launch: Launch, name| launch.argument(format!("--database={name}={}", server.url()));
+    let launch = names.iter().fold(Launch::coordinator(directory.path())?, with);
+    let mut builder = Covenant::builder(covenant_client::Client::with_link(launch.link()?));
+    let coordinator = launch.start().await?;
+    eventually(async || coordinator.covenant("status").json(0).await?.has("joined=60")).await?;
+    for name in &names {
+        builder = builder.postgres(name, server.postgres_pool()?);
+    }
+    let covenant = builder.timeout(WAIT_LIMIT).commit_timeout(WAIT_LIMIT).build()?;
+    let (read, write) = ("SELECT 1", "INSERT INTO item VALUES (1)");
+
+    let tx = covenant.begin();
+    for (at, name) in names.iter().enumerate() {
+        let sql = if at < names.len() - MOST { read } else { write };
+        tx.postgres(name).await?.execute(sql, &[]).await?;
+    }
+    tx.commit().await?;
+
+    let tx = covenant.begin();
+    for name in names[..MOST].iter().chain(&names[..1]) {
+        tx.postgres(name).await?.execute(write, &[]).await?;
+    }
+    let last = tx.postgres(&names[MOST]).await?;
+    last.execute(read, &[]).await?;
+    fails(
+        last.execute(write, &[]).await,
+        &["Misuse", "more than 46 databases"],
+    )?;
+    fails(tx.commit().await, &["Misuse", "more than 46 databases"])?;
+    server.nothing_prepared().await?;
+    assert_eq!(server.number("SELECT count(*) FROM item").await?, MOST as i64);
+    Ok(())
+}
