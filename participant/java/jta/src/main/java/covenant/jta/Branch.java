@@ -57,6 +57,9 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   boolean hasWritten;
   boolean mayBePrepared;
 
+  /** A commit would prepare and list it, whatever {@link #hasWritten} says. */
+  volatile boolean mustBeListed;
+
   /** How many nested transactions have their savepoints here. */
   private int depth;
 
@@ -242,6 +245,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     state.check();
     core.promotion.getReady(this, this::openAndAnnounce);
     enterChildren();
+    core.checkWidth();
   }
 
   private void openAndAnnounce() {

@@ -268,6 +268,8 @@ final class Completion {
   private static void prepare(Branch branch, boolean always) {
     try {
       branch.announce();
+      branch.mustBeListed |= always;
+      branch.core.checkWidth();
       branch.prepare(always);
     } catch (SQLException | RuntimeException e) {
       branch.explain(e);

@@ -5,7 +5,9 @@ import covenant.v1.Transaction;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.List;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Consumer;
@@ -174,6 +176,28 @@ final class Core {
     return branch;
   }
 
+  /**
+   * Fails the transaction once it is certain to prepare in more databases than a commit can list.
+   * The receipts of an open child do not count yet, because it may be aborted.
+   */
+  synchronized void checkWidth() {
+    if (branches.size() + work.databases().size() <= Work.MAX_DATABASES || state.isTest) {
+      return;
+    }
+    Set<String> listed = new HashSet<>(work.databases());
+    for (Branch one : branches) {
+      if (one.mustBeListed
+          || (one instanceof PostgresBranch && one.hasWritten && !one.isReadOnly)) {
+        listed.add(one.name);
+      }
+    }
+    if (listed.size() > Work.MAX_DATABASES) {
+      String why =
+          "the transaction writes to more than %d databases; split the work into smaller transactions";
+      throw state.fail("TOO_LARGE", why.formatted(Work.MAX_DATABASES));
+    }
+  }
+
   static int checkIsolation(State state, int level) {
     if (level != Connection.TRANSACTION_READ_UNCOMMITTED
         && level != Connection.TRANSACTION_READ_COMMITTED
@@ -298,6 +322,7 @@ final class Core {
       throw state.fail(new TransactionAbortedException("RECEIPT_REFUSED", e.getMessage(), e));
     }
     scope.tree.addCall(call.target, receipt);
+    checkWidth();
   }
 
   synchronized void closeCall(Call call) {

@@ -265,12 +265,16 @@ final class GuardedCall {
     if (kind.isExecution() || !steps.isEmpty() || needsSchema()) {
       branch.sharing.before(seat, steps, sql);
     }
+    boolean hadWritten = branch.hasWritten;
     Object result = call(kind, sql);
     learn(kind, sql, result);
     if (!steps.isEmpty()) {
       branch.sharing.after(seat, steps, kind.isExecution(), origin.scope);
     } else if (kind.isExecution()) {
       branch.sharing.ran(seat, sql);
+    }
+    if (branch.hasWritten != hadWritten) {
+      branch.core.checkWidth();
     }
     return result;
   }

@@ -26,6 +26,7 @@ final class Keys {
       throw core.state.fail(e);
     }
     core.key = wanted;
+    core.checkWidth();
   }
 
   private static String databaseFor(Setup setup, String wanted) {

@@ -81,6 +81,8 @@ final class MysqlBranch extends Branch {
       String lowering = timeouts.lowering(state.hasLockTimeout());
       if (state.isCoordinated() && !isReadOnly) {
         sessionRows.insertAfter(lowering);
+        // The server has taken a write, so nobody has declared the branch read-only.
+        mustBeListed = true;
       } else {
         run(lowering);
       }

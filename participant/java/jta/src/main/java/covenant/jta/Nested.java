@@ -107,6 +107,7 @@ public final class Nested implements AutoCloseable {
       if (refusal != null) {
         throw refusal.of(state.id);
       }
+      core.checkWidth();
     } finally {
       close();
     }

@@ -237,14 +237,23 @@ final class PostgresBranch extends Branch {
     String holdings = query(PROVE_IF_WRITTEN, id, id, identity).get(0);
     boolean isCalled = core.child != null;
     if (holdings.equals("proof")) {
-      prepareBy(null, prepare);
+      prepareIfRoom(null, prepare);
     } else if (holdings.equals("wrote elsewhere") || (isCalled && holdings.equals("locks"))) {
-      prepareBy(prove, prepare);
+      prepareIfRoom(prove, prepare);
     } else if (isCalled && holdings.equals("nothing")) {
       // Only PREPARE shows a waiting notification, which the rollback would lose.
       prepareBy(null, prepare);
       undoPrepared(connection());
     }
+  }
+
+  /** For a branch of which only the server knew that it must be listed. */
+  private void prepareIfRoom(String prove, String prepare) throws SQLException {
+    mustBeListed = true;
+    // Its name has replaced the mark, so a rollback must not look for that.
+    mayBePrepared = true;
+    core.checkWidth();
+    prepareBy(prove, prepare);
   }
 
   private void prepareBy(String prove, String prepare) throws SQLException {

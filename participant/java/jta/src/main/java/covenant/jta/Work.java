@@ -25,6 +25,10 @@ import java.util.Set;
 final class Work {
   private static final int MAX_OPERATIONS = 128;
   private static final int MAX_LISTS_BYTES = 4 << 10;
+
+  /** The shortest list has 88 bytes. */
+  static final int MAX_DATABASES = MAX_LISTS_BYTES / 88;
+
   private static final ByteString LIST_PREFIX = ByteString.copyFromUtf8(Global.LIST_PREFIX);
   private static final ByteString RESOURCE_LIST_PREFIX =
       ByteString.copyFromUtf8(Global.RESOURCE_LIST_PREFIX);
@@ -42,6 +46,11 @@ final class Work {
 
   boolean hasLists() {
     return !received.isEmpty();
+  }
+
+  /** The databases in which called services have prepared. */
+  Set<String> databases() {
+    return received.keySet();
   }
 
   /** The XA resources that it has a list for. */

@@ -26,6 +26,7 @@ final class Writers {
     try {
       branch.checkStatements();
       branch.hasWritten = branch.hasWritten || branch.query(HAS_WRITTEN).get(0) != null;
+      branch.core.checkWidth();
       return branch.hasWritten;
     } catch (SQLException | RuntimeException e) {
       throw branch.explain(e);
