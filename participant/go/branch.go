@@ -60,6 +60,8 @@ type branch struct {
 	level                   string
 	hasWritten, isReader    bool
 	mayBePrepared, isBroken bool
+	// isCounted says that it is among the transaction's writers.
+	isCounted bool
 	// hasWork says that more than savepoints has run or is about to, and hasQuery that one of these statements takes the snapshot.
 	hasWork, hasQuery bool
 	// isExposed says that the application could end the transaction unseen.
@@ -146,6 +148,18 @@ func (b *branch) open(ctx context.Context, children int, u use) *Error {
 			return err
 		}
 	}
+}
+
+// countIfWriter notes a branch that is certain to be prepared, as any in MySQL is. It fails if no commit could list them all.
+func (b *branch) countIfWriter() *Error {
+	t := b.transaction
+	if b.isCounted || t.isTest || !b.hasWritten && !b.pool.isMySQL {
+		return nil
+	}
+	if b.isCounted = true; t.writers.Add(1) <= maxWrittenDatabases {
+		return nil
+	}
+	return newError(ErrMisuse, "TOO_LARGE", "the transaction writes to more than %d databases; split the work into smaller transactions", maxWrittenDatabases)
 }
 
 func (b *branch) isolationLevel(ctx context.Context) (string, *Error) {

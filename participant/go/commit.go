@@ -148,6 +148,11 @@ func (t *transaction) prepare(treeText string) (map[string][]byte, *Error) {
 	if err := t.lacksABranch(); err != nil {
 		return nil, err
 	}
+	for _, b := range t.branches {
+		if err := b.countIfWriter(); err != nil {
+			return nil, err
+		}
+	}
 	isForced := t.hasOnlyEvents() && !slices.ContainsFunc(t.branches, func(b *branch) bool { return b.hasWritten })
 	ctx, cancel := t.graced()
 	defer cancel()

@@ -26,6 +26,8 @@ const (
 	maxListedBranches    = 32
 	maxListsBytes        = 4 << 10
 	maxReceiptCharacters = 6000
+	// maxWrittenDatabases is how many lists fit, because the shortest has 88 bytes.
+	maxWrittenDatabases = maxListsBytes / 88
 )
 
 var (

@@ -195,6 +195,10 @@ func (p *postgresSession) prepare(ctx context.Context, always bool) *Error {
 	case err != nil:
 		return p.explainOwn(err)
 	case holdings == "proof":
+		p.hasWritten = true
+		if err := p.countIfWriter(); err != nil {
+			return err
+		}
 		return p.prepareAfter(ctx)
 	case holdings == "wrote elsewhere" || holdings == "holds locks" && p.transaction.child != "":
 		return p.prepare(ctx, true)

@@ -39,6 +39,8 @@ type transaction struct {
 	isGlobal atomic.Bool
 	// changes grows with all work that no rollback of an innerTx can undo any more.
 	changes atomic.Int64
+	// writers counts the branches that are certain to be prepared. Each has a database of its own.
+	writers atomic.Int32
 	// widening is held while the transaction gets its stamp or becomes global, so that no commit begins meanwhile. It is taken before mu.
 	widening sync.Mutex
 

@@ -116,6 +116,11 @@ class Branch(ABC):
         """Only PostgreSQL can say that it has not."""
         return await self.notifications.has_written() if self.notifications else True
 
+    def count_if_writer(self) -> None:
+        """Tells the transaction if the branch is known to need preparing. It asks the server nothing."""
+        if self.has_written:
+            self.state.count_writer(self.name)
+
     @abstractmethod
     async def check_commit(self) -> None:
         """Raises what a commit would raise, as far as that can be known before."""
@@ -194,6 +199,7 @@ class Branch(ABC):
         try:
             await self.announce()
             self._announced = wanted
+            self.count_if_writer()
         except Error as error:
             # The application would take it for the failure of its own statement, and might go on.
             self.state.fail(error)
@@ -300,6 +306,7 @@ class Branch(ABC):
     def after(self, cursor: object = None) -> None:
         """Comes after each statement of the application that has succeeded."""
         self.check_connection()
+        self.count_if_writer()
 
     def saw_error(self, error: BaseException) -> None:
         """Learns from the application's call. A deadlock's victim fails before it can go on from a savepoint."""

@@ -21,6 +21,8 @@ NO_LOG = "0" * 32
 MAX_DURATION_MS = 60_000
 MAX_LISTED_BRANCHES = 32
 MAX_LISTS_BYTES = 4 << 10
+MAX_WRITTEN_DATABASES = MAX_LISTS_BYTES // 88
+"""How many lists fit, because the shortest has 88 bytes."""
 MAX_RECEIPT_CHARACTERS = 6_000
 
 _MILLIS = "[1-9][0-9]{0,12}"

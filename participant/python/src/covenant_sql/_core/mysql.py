@@ -147,6 +147,11 @@ class MysqlBranch(Branch):
     def _lacks_session_row(self) -> bool:
         return self.state.is_coordinated and not (self._has_session_row or self._is_read_only)
 
+    def count_if_writer(self) -> None:
+        # A read-only branch cannot insert that row, and an untouched one may still be declared read-only.
+        if self._has_session_row and self.is_touched:
+            self.state.count_writer(self.name)
+
     def needs_announcement(self) -> bool:
         return (self._lacks_session_row() or super().needs_announcement()) and not self.driver.is_busy()
 
@@ -430,6 +435,7 @@ class MysqlBranch(Branch):
         if self._is_read_only and not always:
             self.is_reader = True
             return
+        self.state.count_writer(self.name)
         with self._ending():
             await self._statements.drop_temporary_tables(self.run_own, self.name)
             await self._end()

@@ -341,6 +341,7 @@ class PostgresBranch(Branch):
                     del statements[0]
                 elif await self._end_reader(gid, *holdings):
                     return
+            self.state.count_writer(self.name)
             self.may_be_prepared = True
             if self.attestations:
                 self.attestation = await self.attestations.prepare(self.driver, self.name, statements)

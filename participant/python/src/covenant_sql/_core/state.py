@@ -15,7 +15,7 @@ from covenant_client import CallError
 from covenant_client.waiting import Waiter
 
 from ..errors import Aborted, Conflict, Deadlock, Error, Misuse, marked
-from .formats import Global
+from .formats import MAX_WRITTEN_DATABASES, Global
 from .scope import Scope
 from .sharing_rule import SharingRule
 
@@ -101,6 +101,7 @@ class State:
         self.whole: Global | None = None
         """What the ids of its branches share. A branch in MySQL needs it before the transaction is global."""
         self.is_global = self.is_called = self.is_test = False
+        self._writers: set[str] = set()
         self.outcome = ""
         self.began_at = self.ended_at = math.inf
         """The times of its block on the monotonic clock."""
@@ -134,6 +135,13 @@ class State:
             scope.failure = scope.failure or self.own(error)
         else:
             self.fail(error)
+
+    def count_writer(self, database: str) -> None:
+        """Notes that a branch there is certain to be prepared. It fails the transaction if no commit could list them all."""
+        self._writers.add(database)
+        if len(self._writers) > MAX_WRITTEN_DATABASES and not self.is_test:
+            why = f"the transaction writes to more than {MAX_WRITTEN_DATABASES} databases"
+            raise self.fail(Misuse("TOO_LARGE", f"{why}; split the work into smaller transactions"))
 
     def suspect_deadlock(self, was_cancelled: bool = True) -> None:
         """Notes something that happens to a deadlock's victim: a cancelled statement, or else a failed call."""
