@@ -68,6 +68,11 @@ pub trait LockWaits: Send {
     fn idle_pause(&self) -> Option<Duration> {
         None
     }
+
+    /// Completes when that longer pause must end early.
+    fn woken(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
 }
 
 /// Reports on this connection until it is dropped, or the coordinator turns out to be too old. The SDK runs this for its
@@ -141,6 +146,7 @@ impl Reporter<'_> {
                         self.cancel(wait).await;
                     }
                 }
+                () = self.locks.woken() => due = Instant::now(),
                 () = sleep_until(at) => {
                     let began = Instant::now();
                     let pause = self.look(round).await;

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use covenant_losses::MAX_DATABASES;
 pub(crate) use covenant_proto::v1::DatabaseBranchState as State;
 use covenant_proto::v1::{AttendResponse, BranchCommand, BranchCommandResult, BranchResolution};
 pub(crate) use covenant_proto::v1::{Database, DatabaseBranch};
@@ -14,9 +15,6 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::{Code, Status};
 
 use crate::refusal;
-
-/// The most databases whose reports are kept. A report can have more than 1 MiB.
-const MAX_DATABASES: usize = 256;
 
 /// The most branches in one report.
 pub(crate) const MAX_REPORTED_BRANCHES: usize = 1_000;
@@ -160,7 +158,7 @@ impl Agents {
 
     /// Notes the role in a GetLog. One without a role changes nothing, because an agent that stands by sends those.
     pub(crate) fn note_attesting(&mut self, name: &Name, role: u32, now: UnixMillis) {
-        if self.attesting.remove(name).is_none() {
+        if self.attesting.remove(name).is_none() && self.attesting.len() >= MAX_DATABASES {
             self.attesting.retain(|_, (_, until)| now < *until);
         }
         if self.attesting.len() < MAX_DATABASES {

@@ -4,6 +4,7 @@
 //! Nothing here is stored: it is learnt again after a restart. The rules are in `covenant-agent` and `covenant-losses`.
 
 mod agents;
+mod attempts;
 pub(crate) mod failures;
 mod holds;
 mod keys;
@@ -31,6 +32,7 @@ use wait_graph::Waits;
 pub(crate) struct Databases {
     pub(crate) agents: Agents,
     pub(crate) abandoned: Abandoned,
+    pub(crate) attempts: attempts::Attempts,
     pub(crate) losses: LossMachine,
     pub(crate) holds: holds::Holds,
     pub(crate) keys: keys::Keys,

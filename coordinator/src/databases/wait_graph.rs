@@ -12,7 +12,7 @@ use tonic::Status;
 use crate::refusal;
 
 /// The most agents and participants that report at a time.
-const MAX_REPORTERS: usize = 1_024;
+const MAX_REPORTERS: usize = covenant_losses::MAX_DATABASES + 1_024;
 
 /// How many deadlocks are remembered, so that their victims can ask about them.
 const MAX_REMEMBERED: usize = 1_024;

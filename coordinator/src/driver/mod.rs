@@ -198,6 +198,8 @@ impl Driver {
         self.update_participants(wall);
         self.settle_delivered_aborts(wall);
         self.databases.losses.tick(&self.machine);
+        self.databases.lookups.tick();
+        self.databases.attempts.tick();
         self.drop_explained_failures();
         if self.machine.is_serving() {
             self.update_phase();

@@ -1,6 +1,7 @@
 //! Gives the servers one interface, and every call a timeout.
 
 use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +11,10 @@ use covenant_rules::{Decision, Lineage};
 use mysql_async::prelude::Queryable;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::neighbours::TEST_PERIOD;
 use crate::prepared::Prepared;
 use crate::reads::{Listed, Proofs};
-use crate::{Checked, Error, mysql, postgres};
+use crate::{Checked, Error, Problem, mysql, postgres};
 
 /// How long the agent waits for any answer of the database. After that the result is unknown, and the session ends.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -20,12 +22,18 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long it waits for the write that tests the database.
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// `reconcile` takes an agent for dead whose report is twice as old.
+const MAX_IDLE_PERIOD: Duration = Duration::from_secs(60);
+
 /// The address of a database.
 pub struct Database {
     kind: Kind,
     pub(crate) reports_waits: bool,
     pub(crate) neighbours: Vec<Lineage>,
     max_attestation_age: Duration,
+    pub(crate) idle_period: Duration,
+    /// It is the same for two URLs that differ only in their database.
+    pub(crate) login: u64,
 }
 
 enum Kind {
@@ -48,8 +56,13 @@ impl Database {
                 return Err(Error::Address(why.into()));
             }
         };
+        let (place, parameters) = url.split_once('?').unwrap_or((url, ""));
+        let mut login = DefaultHasher::new();
+        (place.splitn(4, '/').nth(2), parameters).hash(&mut login);
         Ok(Self {
             kind,
+            idle_period: TEST_PERIOD,
+            login: login.finish(),
             reports_waits: true,
             neighbours: Vec::new(),
             max_attestation_age: Duration::ZERO,
@@ -97,6 +110,30 @@ impl Database {
         Self {
             max_attestation_age: max_age.min(Duration::from_millis(MAX_AGE_MS)),
             ..self
+        }
+    }
+
+    /// Sets how often the database is tested while nobody uses it (A27). Its server is tested every 5 s anyway, which is
+    /// also the default and the least. Anything above a minute counts as a minute.
+    #[must_use]
+    pub fn checked_while_idle(self, period: Duration) -> Self {
+        Self {
+            idle_period: period.clamp(TEST_PERIOD, MAX_IDLE_PERIOD),
+            ..self
+        }
+    }
+
+    /// Its first host.
+    pub(crate) fn address(&self) -> String {
+        match &self.kind {
+            Kind::Postgres(server) => {
+                let first = server.connector.config();
+                format!(
+                    "{:?}",
+                    (first.get_hosts(), first.get_hostaddrs(), first.get_ports())
+                )
+            }
+            Kind::MySql(address) => address.host(),
         }
     }
 
@@ -283,6 +320,40 @@ impl Connection {
         match self {
             Self::Postgres(_) => self.rows(postgres::INSTANCE).await,
             Self::MySql(_) => self.rows(mysql::INSTANCE).await,
+        }
+    }
+
+    /// What the server calls this database.
+    pub(crate) async fn place(&mut self) -> Result<String, Error> {
+        let read = match self {
+            Self::Postgres(_) => "SELECT current_database()",
+            Self::MySql(_) => "SELECT DATABASE()",
+        };
+        Ok(self.rows(read).await?.concat().concat())
+    }
+
+    /// Finds what keeps the agent from seeing lock waits or from cancelling statements. These are only warnings.
+    pub(crate) async fn rights_on_waits(&mut self) -> Result<Vec<Problem>, Error> {
+        match self {
+            Self::Postgres(connection) => in_time(connection.rights_on_waits()).await,
+            Self::MySql(connection) => in_time(mysql::rights_on_waits(connection)).await,
+        }
+    }
+
+    /// As [`Connection::test_write`], on a connection that is used again afterwards. It fails, or its result changes, when
+    /// something changes that could keep the login out of this database and of no other.
+    pub(crate) async fn write_in_place(
+        &mut self,
+        key: [&str; 2],
+        (place, name): (&str, &str),
+        max_silence: Duration,
+    ) -> Result<String, Error> {
+        match self {
+            Self::Postgres(connection) => within(TEST_TIMEOUT, connection.write_in_place(key)).await,
+            Self::MySql(connection) => {
+                let write = mysql::write_in_place(connection, place, name, max_silence);
+                within(TEST_TIMEOUT, write).await.map(|()| String::new())
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use covenant_agent::attestation::ROLE_HEADER;
 use covenant_agent::progress::Release;
-use covenant_agent::xa::{self, XaId};
+use covenant_agent::xa::{self, Tag, XaId};
 use covenant_agent::{BranchId, Undecided, Verdict};
 use covenant_client::{Link, Refusal, RefusalKind};
 use covenant_codec::ids;
@@ -59,6 +59,8 @@ pub(crate) struct Log {
     pub(crate) low_water: Floor,
     /// How long the database lets the agent be silent while it holds locks (A25).
     pub(crate) max_silence: Duration,
+    /// The absent agents that a transaction waits for. Only an agent that has no session is told.
+    pub(crate) awaited: Vec<Tag>,
 }
 
 pub(crate) struct Coordinator {
@@ -104,12 +106,16 @@ impl Coordinator {
     }
 
     async fn call<T>(&self, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Error> {
-        let late = |_| {
-            Err(Status::unavailable(format!(
-                "it did not answer within {CALL_TIMEOUT:?}"
-            )))
-        };
-        let answer = Box::pin(tokio::time::timeout(CALL_TIMEOUT, call))
+        self.call_within(CALL_TIMEOUT, call).await
+    }
+
+    async fn call_within<T>(
+        &self,
+        limit: Duration,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, Error> {
+        let late = |_| Err(Status::unavailable(format!("it did not answer within {limit:?}")));
+        let answer = Box::pin(tokio::time::timeout(limit, call))
             .await
             .unwrap_or_else(late);
         answer
@@ -158,9 +164,18 @@ impl Coordinator {
             let response = self.service().get_log(request).await?;
             let lease = response.metadata().get(xa::LEASE_HEADER);
             let lease_ms = lease.and_then(|text| text.to_str().ok()?.parse().ok());
-            Ok(response.map(|log| (log, lease_ms.unwrap_or(DEFAULT_LEASE_MS))))
+            let awaited = response
+                .metadata()
+                .get(xa::AWAITED_HEADER)
+                .and_then(|text| text.to_str().ok());
+            let awaited = awaited
+                .unwrap_or_default()
+                .split(' ')
+                .filter_map(Tag::parse)
+                .collect();
+            Ok(response.map(|log| (log, lease_ms.unwrap_or(DEFAULT_LEASE_MS), awaited)))
         };
-        let (log, lease_ms) = self.call(ask).await?;
+        let (log, lease_ms, awaited) = self.call(ask).await?;
         let now = log.now.as_ref().and_then(covenant_client::from_timestamp);
         let (Some(lineage), Some(now)) = (log.log, now) else {
             return Err(Error::Coordinator("its answer lacks the log or the time".into()));
@@ -174,6 +189,7 @@ impl Coordinator {
             low_water: log.low_water.map(ids::from_floor).unwrap_or_default(),
             // The rest of the lease is for the statement that is running. MySQL counts in whole seconds.
             max_silence: Duration::from_secs((lease_ms / 1_000 * 3 / 5).max(1)),
+            awaited,
         })
     }
 
@@ -222,15 +238,7 @@ impl Coordinator {
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<Option<T>, Error> {
-        let tolerant = async {
-            match call.await {
-                Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-                    Ok(Response::new(None))
-                }
-                answer => answer.map(|answer| answer.map(Some)),
-            }
-        };
-        self.call(tolerant).await
+        self.call(if_known(call)).await
     }
 
     /// Opens the stream of questions about snapshots. An older coordinator has none.
@@ -321,13 +329,16 @@ impl Coordinator {
         Ok(answer.transaction_ids.into_iter().collect())
     }
 
+    /// Waits for a lookup for some seconds, unless the coordinator is an older one.
     pub(crate) async fn take_lookup(&self) -> Result<Option<v1::TakeLookupResponse>, Error> {
         let (mut service, database) = (self.inventory(), self.name.to_string());
-        let call = service.take_lookup(self.request(v1::TakeLookupRequest { database }));
-        Ok(self
-            .call_if_known(call)
-            .await?
-            .filter(|lookup| lookup.number != 0))
+        let mut request = self.request(v1::TakeLookupRequest { database });
+        request.metadata_mut().insert(xa::WAIT_HEADER, 1.into());
+        let limit = CALL_TIMEOUT + Duration::from_millis(xa::LOOKUP_WAIT_MS);
+        let lookup = self
+            .call_within(limit, if_known(service.take_lookup(request)))
+            .await?;
+        Ok(lookup.filter(|lookup| lookup.number != 0))
     }
 
     pub(crate) async fn answer_lookup(
@@ -386,5 +397,16 @@ impl Coordinator {
     pub(crate) async fn next<T>(&self, stream: &mut Streaming<T>) -> Result<T, Error> {
         let frame = stream.message().await.map_err(|status| self.failed(&status))?;
         frame.ok_or_else(|| Error::Coordinator("it ended the session".into()))
+    }
+}
+
+async fn if_known<T>(
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<Response<Option<T>>, Status> {
+    match call.await {
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
+            Ok(Response::new(None))
+        }
+        answer => answer.map(|answer| answer.map(Some)),
     }
 }

@@ -53,6 +53,11 @@ impl Error {
         Self::Panicked(text.unwrap_or("a panic without a message").to_owned())
     }
 
+    /// Whether a further connection has shown that the session's database is no longer the one at its address.
+    pub(crate) fn is_another_database(&self) -> bool {
+        matches!(self, Self::Moved | Self::Replaced | Self::Stored(_))
+    }
+
     /// Fails if any of these problems is refused.
     pub(crate) fn if_refused(mut problems: Vec<Problem>) -> Result<(), Self> {
         problems.retain(|problem| problem.refused);

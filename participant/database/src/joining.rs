@@ -46,6 +46,8 @@ pub(crate) struct Joined {
     pub(crate) connection: Connection,
     /// The server that the connection leads to.
     pub(crate) instance: Vec<Vec<String>>,
+    /// What that server calls the database.
+    pub(crate) place: String,
     pub(crate) judge: Option<Judge>,
     pub(crate) stream: Stream,
 }
@@ -59,27 +61,12 @@ pub(crate) struct Stream {
     pub(crate) first: JoinResponse,
 }
 
-impl Database {
-    /// Logs in and checks the database as its agent would before a session, and changes nothing. Returns the database's
-    /// identity, unless it has no tables of an agent.
-    ///
-    /// # Errors
-    /// Why an agent could not work.
-    pub async fn test(&self) -> Result<Option<Lineage>, Error> {
-        let Some(mut connection) = self.open(None).await? else {
-            return Ok(None);
-        };
-        connection.check_may_write().await?;
-        Ok(Some(tables::describe(&mut connection).await?.1))
-    }
-}
-
 pub(crate) async fn join(
     database: &Database,
     coordinator: &Coordinator,
+    log: Log,
     memory: &mut Memory,
 ) -> Result<Joined, Error> {
-    let log = coordinator.log().await?;
     let tables = Tables {
         tag: Tag::of(coordinator.name.as_str()),
         log: log.lineage,
@@ -114,6 +101,7 @@ pub(crate) async fn join(
         former,
         originals,
         instance: connection.instance().await?,
+        place: connection.place().await?,
         judge: database.judge(&mut connection).await?,
         progress,
         max_silence: log.max_silence,

@@ -8,10 +8,12 @@
 //! | `supervisor` | opens one session after another, and stands by while another agent has the name |
 //! | `joining` | carries out the reads and writes of a join |
 //! | `other_logs`, `evidence` | store and report what the database remembers of a log that may be lost |
-//! | `lookups` | finds proofs and keys for an operator, and corrects the keys of settled losses |
-//! | `session` | runs the state machine, combines its requests into statements, and tests that the database can commit |
+//! | `session` | runs the state machine, combines its requests into statements, tests that the database can commit, and answers operators' lookups |
 //! | `locked_out`, `blockers` | finish decided branches while the agent's tables are locked, and say who locks them |
+//! | `leaving` | says whether a database may be taken out of the configuration |
 //! | `activity` | tells when the agent is idle |
+//! | `neighbours`, `glance` | let the agents of one server log in by turns, and ask it once for all that are idle |
+//! | `access` | tests a database for a coordinator that may have to take over |
 //! | `commands`, `report` | tell the coordinator what the database holds, and take its commands |
 //! | `waits`, `own` | report the database's lock waits, and cancel a deadlock's victim |
 //! | `coordinator` | calls the coordinator, over the network or inside its process |
@@ -24,6 +26,7 @@
 //! it ends, and the next one begins with a new state machine and a new Hello. It adds a connection only if that leads to the
 //! same server and the same rows. So the agent never raises a mark in a database that the coordinator has not admitted.
 
+mod access;
 mod activity;
 mod blockers;
 mod commands;
@@ -31,11 +34,13 @@ mod connection;
 mod coordinator;
 mod error;
 mod evidence;
+mod glance;
 mod joining;
+mod leaving;
 mod locked_out;
-mod lookups;
 mod mysql;
 mod need;
+mod neighbours;
 mod other_logs;
 mod own;
 mod position;
@@ -51,6 +56,7 @@ mod supervisor;
 mod tables;
 mod waits;
 
+pub use access::Tester;
 pub use connection::Database;
 pub use coordinator::Route;
 pub use error::Error;

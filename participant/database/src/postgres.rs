@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use covenant_agent::xa::XaId;
+use covenant_postgres::locks::MIN_WAIT_MS;
 use covenant_postgres::sql::query;
 use covenant_postgres::{Check, Connector, Purpose, Schema};
 use tokio_postgres::SimpleQueryMessage;
@@ -54,6 +55,20 @@ const TABLE_RIGHTS: &str = "
     FROM (VALUES ('SELECT', 'proof'), ('DELETE', 'proof'), ('SELECT', 'mark'), ('INSERT', 'mark'), ('UPDATE', 'mark')) r (what, name)
     WHERE NOT CASE what WHEN 'DELETE' THEN has_table_privilege('covenant_agent.' || name, what)
         ELSE has_any_column_privilege('covenant_agent.' || name, what) END";
+
+/// A lock on a row is a write that leaves no dead row. The result is what a login to this database depends on, and a reload
+/// may have changed pg_hba.conf.
+const WRITE_IN_PLACE: &str = "
+    SELECT concat_ws(' ', pg_conf_load_time(), datallowconn, has_database_privilege(d.oid, 'CONNECT'),
+        CASE WHEN datconnlimit <> -1 THEN pg_stat_get_db_numbackends(d.oid) >= datconnlimit END,
+        ARRAY(SELECT setrole || ' ' || setconfig::text FROM pg_db_role_setting WHERE setdatabase = d.oid ORDER BY setrole))
+    FROM pg_database d, covenant_agent.mark m WHERE datname = current_database() AND tag = $1 AND log = $2 FOR KEY SHARE OF m";
+
+/// It reads the locks only if the role may not see the activity of some session.
+const DATABASES_WITH_WAITS: &str = "
+    SELECT DISTINCT datname::text FROM pg_stat_activity WHERE datname IS NOT NULL AND CASE WHEN state IS NOT NULL
+        THEN wait_event_type = 'Lock' AND coalesce(query_start < clock_timestamp() - $1::int8 * interval '1 ms', true)
+        ELSE usesysid IS NOT NULL AND pid IN (SELECT pid FROM pg_locks WHERE NOT granted) END";
 
 const HAS_IDENTITY: &str = "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
      WHERE nspname = 'covenant_agent' AND relname = 'identity' AND has_table_privilege(c.oid, 'SELECT')";
@@ -307,12 +322,35 @@ impl Connection {
 
     pub(crate) async fn all_prepared(&self) -> Result<Vec<Prepared>, Error> {
         let list = "SELECT gid FROM pg_prepared_xacts WHERE database = current_database()";
-        let read = |gid: &str| {
-            XaId::from_postgres(gid).map_or_else(|| Prepared::Other(gid.into()), Prepared::Branch)
-        };
         let rows = query(&self.client, list, &[]).await?;
-        Ok(rows.iter().map(|row| read(row.get(0))).collect())
+        Ok(rows.iter().map(|row| prepared(row.get(0))).collect())
     }
+
+    /// The prepared transactions of the whole server, each with its database.
+    pub(crate) async fn prepared_anywhere(&self) -> Result<Vec<(String, Prepared)>, Error> {
+        let list = "SELECT coalesce(database::text, ''), gid FROM pg_prepared_xacts";
+        let rows = query(&self.client, list, &[]).await?;
+        Ok(rows
+            .iter()
+            .map(|row| (row.get(0), prepared(row.get(1))))
+            .collect())
+    }
+
+    pub(crate) async fn databases_with_waits(&self) -> Result<Vec<String>, Error> {
+        let rows = query(&self.client, DATABASES_WITH_WAITS, &[&MIN_WAIT_MS.cast_signed()]).await?;
+        Ok(rows.iter().map(|row| row.get(0)).collect())
+    }
+
+    pub(crate) async fn write_in_place(&self, [tag, log]: [&str; 2]) -> Result<String, Error> {
+        let statement = self.client.prepare_cached(WRITE_IN_PLACE).await?;
+        let rows = self.client.query(&statement, &[&tag, &log]).await?;
+        self.check_replicated()?;
+        Ok(rows.iter().map(|row| row.get::<_, &str>(0)).collect())
+    }
+}
+
+fn prepared(gid: &str) -> Prepared {
+    XaId::from_postgres(gid).map_or_else(|| Prepared::Other(gid.into()), Prepared::Branch)
 }
 
 pub(crate) fn delete_proofs(ids: &[XaId]) -> String {

@@ -61,6 +61,16 @@ impl Reporter {
         (reporter, receiver)
     }
 
+    /// Whether the last report shows no branch and no problem.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.problem.is_empty()
+            && self
+                .reports
+                .borrow()
+                .as_ref()
+                .is_some_and(|last| last.branches.is_empty())
+    }
+
     pub(crate) fn note_lost(&mut self, id: XaId) {
         tracing::error!(code = "BRANCH_LOST", xa_id = %id, "a committed branch is gone without a proof");
         if self.lost.len() < MAX_REPORTED {

@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use covenant_agent::xa::Tag;
 use covenant_rules::{Backoff, Name};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinError, JoinSet};
@@ -18,10 +19,11 @@ use crate::coordinator::Coordinator;
 use crate::error::guarded;
 use crate::joining::{self, Joined, Memory};
 use crate::locked_out::finish_decided;
+use crate::neighbours::{Neighbours, Purpose, Turn};
 use crate::own::{Own, Released};
 use crate::report::Reporter;
 use crate::waits::Watcher;
-use crate::{Database, Error, Route, blockers, lookups, session};
+use crate::{Database, Error, Route, blockers, leaving, session};
 
 /// The pauses between two attempts to join. They are short, because prepared branches hold their locks meanwhile.
 const BACKOFF: Backoff = Backoff {
@@ -53,6 +55,9 @@ pub enum State {
 pub struct Handle {
     state: watch::Receiver<State>,
     woken: Arc<Notify>,
+    database: Arc<Database>,
+    coordinator: Arc<Coordinator>,
+    activity: Activity,
     _tasks: JoinSet<()>,
 }
 
@@ -69,9 +74,13 @@ impl Handle {
         let (released, woken) = (Released::default(), Arc::<Notify>::default());
         let reporting = commands::run(coordinator.clone(), reports, commands, released.clone());
         tasks.spawn(reporting.instrument(span.clone()));
+        let (database, activity) = (Arc::new(database), Activity::idle());
         let supervising = supervise(Supervisor {
-            database: database.into(),
-            coordinator,
+            neighbours: Neighbours::of(&database, Purpose::Agent).into(),
+            turn: None,
+            activity: activity.clone(),
+            database: database.clone(),
+            coordinator: coordinator.clone(),
             reporter,
             commands: received,
             released,
@@ -84,6 +93,9 @@ impl Handle {
         Self {
             state,
             woken,
+            database,
+            coordinator,
+            activity,
             _tasks: tasks,
         }
     }
@@ -91,6 +103,12 @@ impl Handle {
     /// Ends the agent's pause between two attempts to join, because its coordinator serves now.
     pub fn wake(&self) {
         self.woken.notify_one();
+    }
+
+    /// Says why the agent is still needed, or `None` if its database has nothing that it would have to finish.
+    pub async fn is_needed(&self) -> Option<String> {
+        let state = self.state.borrow().clone();
+        leaving::obstacle(&state, (&self.database, &self.coordinator), &self.activity).await
     }
 
     /// Follows the agent's state.
@@ -104,6 +122,10 @@ impl Handle {
 struct Supervisor {
     database: Arc<Database>,
     coordinator: Arc<Coordinator>,
+    neighbours: Arc<Neighbours>,
+    /// An attempt that fails keeps its turn during its pause, so that many of them do not flood the server.
+    turn: Option<Turn>,
+    activity: Activity,
     reporter: Reporter,
     commands: mpsc::Receiver<Command>,
     released: Released,
@@ -117,21 +139,31 @@ struct Supervisor {
 impl Supervisor {
     async fn session(&mut self) -> Result<Infallible, Error> {
         let (database, coordinator) = (&self.database, &self.coordinator);
-        let joined = joining::join(database, coordinator, &mut self.memory).await?;
+        self.turn = None;
+        self.turn = Some(
+            self.neighbours
+                .turn(Some(Tag::of(coordinator.name.as_str())))
+                .await,
+        );
+        let log = coordinator.log().await?;
+        self.neighbours.hurry(&log.awaited);
+        let joined = joining::join(database, coordinator, log, &mut self.memory).await?;
+        self.turn = None;
         tracing::info!(server = self.memory.server, "the agent has joined");
         self.joined_at = Some(Instant::now());
         self.reporter.server.clone_from(&self.memory.server);
         self.state.send_replace(State::Joined);
         // These were given to an earlier session, and may no longer be right.
         while self.commands.try_recv().is_ok() {}
-        let activity = Activity::new();
-        let mut beside = watch_waits((database, coordinator), &joined, &self.released, &activity);
-        let (tables, own) = (joined.tables, joined.progress.stored().incarnation);
-        beside.spawn(lookups::run(database.clone(), coordinator.clone(), tables, own).in_current_span());
+        // A busy agent has two more connections.
+        if !self.neighbours.are_many() {
+            self.activity.note();
+        }
+        let mut beside = self.watch_waits(&joined);
         let session = session::run(
             joined,
             (database, coordinator),
-            &activity,
+            (&self.neighbours, &self.activity),
             &mut self.memory.rules,
             &mut self.reporter,
             &mut self.commands,
@@ -140,6 +172,27 @@ impl Supervisor {
             error = session => Err(error),
             error = first_panic(&mut beside) => Err(error),
         }
+    }
+
+    /// Reports the database's lock waits until the result is dropped. A standby does not, because a name has only one
+    /// stream.
+    fn watch_waits(&self, joined: &Joined) -> JoinSet<()> {
+        let (mut task, coordinator) = (JoinSet::new(), self.coordinator.clone());
+        if self.database.reports_waits {
+            let own = Own {
+                tag: joined.tables.tag,
+                logs: [&joined.former[..], &[joined.tables.log]].concat(),
+                released: self.released.clone(),
+            };
+            let watcher = Watcher::new(
+                self.database.clone(),
+                own,
+                self.activity.clone(),
+                self.neighbours.clone(),
+            );
+            task.spawn(async move { coordinator.report_waits(Box::new(watcher)).await }.in_current_span());
+        }
+        task
     }
 }
 
@@ -205,26 +258,6 @@ async fn supervise(mut agent: Supervisor) {
         let _ = tokio::time::timeout(pause, agent.woken.notified()).await;
         failures = failures.saturating_add(1);
     }
-}
-
-/// Reports the database's lock waits until the result is dropped. A standby does not, because a name has only one stream.
-fn watch_waits(
-    (database, coordinator): (&Arc<Database>, &Arc<Coordinator>),
-    joined: &Joined,
-    released: &Released,
-    activity: &Activity,
-) -> JoinSet<()> {
-    let (mut task, coordinator) = (JoinSet::new(), coordinator.clone());
-    if database.reports_waits {
-        let own = Own {
-            tag: joined.tables.tag,
-            logs: [&joined.former[..], &[joined.tables.log]].concat(),
-            released: released.clone(),
-        };
-        let watcher = Box::new(Watcher::new(database.clone(), own, activity.clone()));
-        task.spawn(async move { coordinator.report_waits(watcher).await }.in_current_span());
-    }
-    task
 }
 
 #[cfg(test)]

@@ -105,7 +105,7 @@ impl Tables {
         format!("tag = '{}' AND log = '{:032x}'", self.tag, self.log.0)
     }
 
-    fn key_values(self) -> [String; 2] {
+    pub(crate) fn key_values(self) -> [String; 2] {
         [self.tag.to_string(), format!("{:032x}", self.log.0)]
     }
 

@@ -1,6 +1,7 @@
 //! Watches the lock waits of the agent's database, on a connection of its own.
 //!
-//! It only reads and cancels, so unlike a session it may reconnect.
+//! It only reads and cancels, so unlike a session it may reconnect. An idle agent closes that connection, and is woken by
+//! its server's lookout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::activity::Activity;
 use crate::connection::Connection;
+use crate::neighbours::Neighbours;
 use crate::own::Own;
 use crate::{Database, Error, Problem, mysql};
 
@@ -18,14 +20,13 @@ use crate::{Database, Error, Problem, mysql};
 /// applies only to new connections.
 const RIGHTS_PERIOD: Duration = Duration::from_secs(5);
 
-/// The pause between two looks of an idle agent. A first deadlock is still broken within a second: MySQL and
-/// MariaDB round this up to three slots of 150 ms, and need three more if the blocker is a prepared branch.
-const IDLE_PAUSE: Duration = Duration::from_millis(400);
-
 pub(crate) struct Watcher {
     database: Arc<Database>,
     own: Own,
     activity: Activity,
+    neighbours: Arc<Neighbours>,
+    /// Whether the last look was left out.
+    is_resting: bool,
     /// It is put back only after a call that left its connection usable.
     open: Option<Open>,
     has_warned: bool,
@@ -45,15 +46,30 @@ enum Server {
 }
 
 impl Watcher {
-    pub(crate) fn new(database: Arc<Database>, own: Own, activity: Activity) -> Self {
+    pub(crate) fn new(
+        database: Arc<Database>,
+        own: Own,
+        activity: Activity,
+        neighbours: Arc<Neighbours>,
+    ) -> Self {
         Self {
             database,
             own,
             activity,
+            neighbours,
+            is_resting: false,
             open: None,
             has_warned: false,
             cancel_has_failed: false,
         }
+    }
+
+    async fn connect(&self) -> Result<Connection, Error> {
+        let mut connection = self.database.connect().await?;
+        self.neighbours
+            .login
+            .note_lacking(&connection.rights_on_waits().await?);
+        Ok(connection)
     }
 
     async fn take_open(&mut self) -> Result<Open, Error> {
@@ -61,17 +77,25 @@ impl Watcher {
         if let Some(open) = self.open.take().filter(is_current) {
             return Ok(open);
         }
-        let (lacking, server) = match (self.database.connect().await?, self.database.mysql()) {
-            (Connection::Postgres(open), _) => (open.rights_on_waits().await?, Server::Postgres(open.client)),
+        let server = match (self.connect().await?, self.database.mysql()) {
+            (Connection::Postgres(open), _) => Server::Postgres(open.client),
             (Connection::MySql(mut open), address) => {
                 let address = address.expect("the connection was made with that address");
+                mysql::rows(&mut open, mysql::Waits::ISOLATION).await?;
                 let waits = mysql::Waits::start(&mut open, address).await?;
-                (
-                    mysql::rights_on_waits(&mut open).await?,
-                    Server::MySql(open, waits),
-                )
+                Server::MySql(open, waits)
             }
         };
+        Ok(Open {
+            server,
+            since: Instant::now(),
+            problem: self.lacking(),
+        })
+    }
+
+    /// The rights that the login lacked when they were last read.
+    fn lacking(&mut self) -> String {
+        let lacking = self.neighbours.login.lacking.borrow().clone().unwrap_or_default();
         // The right to cancel may never be needed, so its lack is no lasting problem until a cancel has failed.
         let (to_cancel, to_see): (Vec<_>, _) =
             lacking.into_iter().partition(|one| one.code == Problem::CANCEL);
@@ -84,18 +108,24 @@ impl Watcher {
         let lacking = to_see
             .iter()
             .chain(to_cancel.iter().filter(|_| self.cancel_has_failed));
-        let problem = Vec::from_iter(lacking.map(Problem::to_string)).join(". Also, ");
-        let since = Instant::now();
-        Ok(Open {
-            server,
-            since,
-            problem,
-        })
+        Vec::from_iter(lacking.map(Problem::to_string)).join(". Also, ")
     }
 
     async fn try_look(&mut self) -> Result<Look, Error> {
-        let (mut open, mut look) = (self.take_open().await?, Look::default());
-        let waits = open.server.waits(&self.own, self.activity.is_idle()).await;
+        let mut look = Look::default();
+        self.is_resting = self.activity.is_idle();
+        if self.is_resting {
+            self.open = None;
+            let is_due = self.neighbours.login.lacking.borrow().is_none() || !self.lacking().is_empty();
+            if is_due && self.neighbours.login.claim_reading(self.database.idle_period) {
+                // The session reports a database that refuses its login.
+                drop(self.connect().await);
+            }
+            look.problem = self.lacking();
+            return Ok(look);
+        }
+        let mut open = self.take_open().await?;
+        let waits = open.server.waits(&self.own).await;
         look.problem.clone_from(&open.problem);
         if matches!(waits, Ok(_) | Err(Error::Statement(_))) {
             self.open = Some(open);
@@ -120,13 +150,10 @@ impl Watcher {
 }
 
 impl Server {
-    async fn waits(&mut self, own: &Own, is_idle: bool) -> Result<Vec<LockWait>, Error> {
+    async fn waits(&mut self, own: &Own) -> Result<Vec<LockWait>, Error> {
         match self {
             Self::Postgres(connection) => Ok(locks::waits(connection, |holder| own.holder(holder)).await?),
-            Self::MySql(connection, waits) => match is_idle && waits.are_none(connection).await? {
-                true => Ok(Vec::new()),
-                false => waits.look(connection, own).await,
-            },
+            Self::MySql(connection, waits) => waits.look(connection, own).await,
         }
     }
 }
@@ -141,7 +168,17 @@ impl LockWaits for Watcher {
     }
 
     fn idle_pause(&self) -> Option<Duration> {
-        self.activity.is_idle().then_some(IDLE_PAUSE)
+        self.is_resting.then_some(RIGHTS_PERIOD)
+    }
+
+    fn woken(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            match self.is_resting {
+                true => self.activity.until_busy().await,
+                false => std::future::pending().await,
+            }
+            self.is_resting = false;
+        })
     }
 
     fn next_look(&self, wanted: Instant) -> Instant {

@@ -46,6 +46,15 @@ pub const EARLY_HEADER: &str = "covenant-early-answers";
 /// The header of GetLog's response with the milliseconds of silence after which an agent may be replaced (A25).
 pub const LEASE_HEADER: &str = "covenant-lease-ms";
 
+/// The header of GetLog's response with the tags of absent agents that a transaction waits for, with spaces between them.
+pub const AWAITED_HEADER: &str = "covenant-awaited";
+
+/// The header with which TakeLookup waits for a lookup, for at most [`LOOKUP_WAIT_MS`].
+pub const WAIT_HEADER: &str = "covenant-wait";
+
+/// It is below the timeouts that proxies have by default.
+pub const LOOKUP_WAIT_MS: u64 = 12_000;
+
 /// What lists of databases show as the server of an XA resource. Tools recognise a resource by it.
 pub const RESOURCE_SERVER: &str = "XA resource, not proven";
 
@@ -76,7 +85,9 @@ impl Tag {
         Self(hash[..6].iter().fold(0, |tag, byte| tag << 8 | u64::from(*byte)))
     }
 
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    /// Reads what `Display` gives.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
         hex(text, 12)?.try_into().ok().map(Self)
     }
 

@@ -17,7 +17,7 @@ use crate::claims::{Claims, LostKey};
 use crate::commits::{Missing, known_since, log_created};
 use crate::inventory::Inventory;
 use crate::list::{Losses, of_view};
-use crate::other_logs::{Evidence, MAX_DATABASES, OtherLogs, OwnLog, Remains, log_began};
+use crate::other_logs::{Compared, Evidence, MAX_DATABASES, OtherLogs, OwnLog, Remains, log_began};
 use crate::scans::Scans;
 
 /// How long after its deadline a coordinator that works has certainly ended a branch.
@@ -147,6 +147,7 @@ pub struct LossMachine {
     pub scans: Scans,
     claims: Claims,
     other_logs: OtherLogs,
+    compared: Compared,
     pub(crate) databases: BTreeMap<Name, Database>,
     /// By this time, the participants that run have joined this start.
     pub(crate) rejoined_by: Millis,
@@ -287,7 +288,7 @@ impl LossMachine {
             return None;
         }
         self.database(facts, name).tells_marks = evidence.is_some();
-        let newcomer = (is_first && evidence.is_some()).then_some(name);
+        let reporter = Some((name, is_first && evidence.is_some()));
         match evidence {
             Some((_, evidence)) => {
                 let all = logs
@@ -307,7 +308,7 @@ impl LossMachine {
         let has_commit = |log, place| facts.first_attempt(log, place) == Some(place);
         Some(
             self.other_logs
-                .plan_after(facts.losses, &own, &has_commit, newcomer),
+                .plan_after(facts.losses, &own, &has_commit, reporter, &mut self.compared),
         )
     }
 

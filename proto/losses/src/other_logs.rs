@@ -17,6 +17,7 @@ use covenant_rules::{Floor, Lineage, Name, TransactionId, UnixMillis};
 use crate::commits::log_created;
 use crate::list::{Losses, OLDER, REPLACED};
 use crate::time::timestamp;
+pub(crate) use comparison::Compared;
 use comparison::{Comparison, withdraw_doubts};
 
 /// The most logs that are remembered for one database.
@@ -25,8 +26,8 @@ pub const MAX_OTHER_LOGS: usize = 16;
 /// The most branches that are remembered for one database and one log.
 pub const MAX_OTHER_BRANCHES: usize = 20_000;
 
-/// The most databases that are compared.
-pub const MAX_DATABASES: usize = 256;
+/// The most databases of a coordinator. It keeps a report of each, and compares them after a lost log.
+pub const MAX_DATABASES: usize = 2_048;
 
 /// How far the clock of a lost coordinator may have been ahead of its successor's.
 const CLOCKS_MS: UnixMillis = 60_000;
@@ -252,19 +253,21 @@ impl OtherLogs {
     /// Returns the records to write, in order.
     #[must_use]
     pub fn plan(&self, losses: &Losses, own: &OwnLog<'_>) -> Vec<LossRecord> {
-        self.plan_after(losses, own, own.has_attempt, None)
+        self.plan_after(losses, own, own.has_attempt, None, &mut Compared::default())
     }
 
-    /// `has_commit` says whether the log has exactly this attempt. `newcomer` has just met this log for the first time.
+    /// `has_commit` says whether the log has exactly this attempt. `reporter` has just reported, and says whether it
+    /// has met this log for the first time. `compared` spares the pairs that its report cannot have changed.
     pub(crate) fn plan_after(
         &self,
         losses: &Losses,
         own: &OwnLog<'_>,
         has_commit: &dyn Fn(Lineage, Floor) -> bool,
-        newcomer: Option<&Name>,
+        reporter: Option<(&Name, bool)>,
+        compared: &mut Compared,
     ) -> Vec<LossRecord> {
         let (lost, cleared) = self.sort(losses, own);
-        let mut changes = Vec::new();
+        let (mut changes, mut before) = (Vec::new(), std::mem::take(compared));
         for (lineage, _) in cleared {
             let entries = losses.with_id(id(REPLACED, lineage));
             changes.extend(entries.filter(|one| !one.settled).map(withdrawn));
@@ -291,9 +294,7 @@ impl OtherLogs {
                     lineage,
                     log,
                 };
-                for name in self.reporters.iter().filter(|name| comparison.concerns(name)) {
-                    changes.extend(comparison.of(name, newcomer == Some(name)));
-                }
+                comparison.run(&self.reporters, reporter, (&mut before, compared), &mut changes);
             }
         }
         changes

@@ -85,3 +85,26 @@ async fn a_short_bench_of_snapshots_takes_one_in_each_turn() -> Result<()> {
     ensure!(report.number("sides.1.to_none")? > 0.0, "{report}");
     report.has("sides.0.holds=0 sides.1.holds=10 sides.5.reader=frozen sides.5.holds=1 sides.5.accounts=50")
 }
+
+#[tokio::test]
+async fn a_short_bench_of_many_databases_measures_three_sizes_and_an_outage() -> Result<()> {
+    for flags in ["1", "20 --databases", "20 --idle-check-period 1s"] {
+        covenant("bench --many-databases").words(flags).exits(2).await?;
+    }
+    let etcd = covenant_tests::etcd::Etcd::start(1, "").await?;
+    let run = async |more: String, recovery: &str| {
+        let family = Family::new()?;
+        let bench = covenant("bench --many-databases 30 --duration 300ms --warm-up 100ms").words(&more);
+        let report = family.adopt(bench).timeout(Duration::from_secs(400)).json(0).await?;
+        family.left_nothing()?;
+        report.has("sizes.0.databases=2 sizes.1.databases=3 sizes.2.databases=30 sizes.0.to_two=1.0")?;
+        for figure in ["sizes.2.percent_each", "sizes.2.per_second", "outage.orders_after_ms"] {
+            ensure!(report.number(figure)? > 0.0, "{figure} of {report}");
+        }
+        // A test on a new connection may be under way.
+        ensure!((30.0..34.0).contains(&report.number("sizes.2.connections")?), "{report}");
+        contains(report.text("outage.recovery")?, &[recovery])
+    };
+    let with_standby = format!("--mariadb --etcd {}", etcd.url());
+    tokio::try_join!(run(String::new(), "restarted"), run(with_standby, "standby")).map(drop)
+}

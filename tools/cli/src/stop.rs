@@ -43,6 +43,27 @@ impl StopArgs {
     }
 }
 
+/// Calls `reload` on each SIGHUP, and logs its failure.
+pub(crate) fn on_hangup(
+    reload: impl Fn() -> Result<(), Failure> + Send + Sync + 'static,
+) -> Result<(), Failure> {
+    let (mut hangup, reload) = (listen(SignalKind::hangup())?, Arc::new(reload));
+    tokio::spawn(async move {
+        while hangup.recv().await.is_some() {
+            // Reading the TLS files can block for a second, and transactions must go on meanwhile.
+            let reload = Arc::clone(&reload);
+            match tokio::task::spawn_blocking(move || reload()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(failure)) => {
+                    tracing::error!(code = failure.code, "nothing changed: {}", failure.message)
+                }
+                Err(_) => return,
+            }
+        }
+    });
+    Ok(())
+}
+
 fn listen(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind).map_err(|error| Failure::internal("SIGNAL", format!("cannot listen for signals: {error}")))
 }

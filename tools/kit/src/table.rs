@@ -135,6 +135,14 @@ impl Table {
         self.rows.is_empty()
     }
 
+    /// Keeps only the first rows if the first column has this heading, and returns how many it has left out.
+    pub fn shorten(&mut self, heading: &str, most: usize) -> usize {
+        match self.header.first().is_some_and(|first| first == heading) {
+            true => self.rows.drain(most.min(self.rows.len())..).count(),
+            false => 0,
+        }
+    }
+
     /// The text, without trailing blanks.
     pub fn render(&self, with_header: bool) -> String {
         let header = with_header.then(|| self.header.clone());

@@ -27,7 +27,10 @@ mod workload;
 use covenant_kit::exit::Failure;
 
 pub use compare::{Comparison, compare};
-pub use databases::{measure_databases, measure_deadlocks, measure_snapshots, measure_with_mariadb};
+pub use databases::{
+    Many, measure_databases, measure_deadlocks, measure_many_databases, measure_snapshots,
+    measure_with_mariadb,
+};
 pub use events::measure_events;
 pub use options::Options;
 pub use presumptions::measure_presumptions;

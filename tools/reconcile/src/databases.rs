@@ -4,7 +4,7 @@
 //! Covenant does not know what an application's SQL did, and deletes a proof soon after the commit. So the rows cannot be
 //! compared. What counts is what the agents have found, and whether each of them can look.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use covenant_client::v1::{
     Database, DatabaseBranch, DatabaseBranchState as State, Heuristic, ListTransactionsRequest, Loss,
@@ -28,6 +28,9 @@ const LOST: &str = "COMMITS_LOST";
 
 /// An older report says nothing about the present, whatever the clocks' skew. In milliseconds.
 const MAX_REPORT_AGE_MS: u64 = 2 * CLOCKS_MS;
+
+/// A search for one participant may read all retained transactions. More absent participants than this share one search.
+const MAX_SEARCHES: usize = 8;
 
 /// The databases of a coordinator, and what needs an operator in them.
 #[derive(Default)]
@@ -114,12 +117,13 @@ impl Databases {
                 all.found.push(difference);
             }
         }
+        let place = |one: &Difference| Some((one.ledger()?.to_owned(), one.transaction_id.clone()));
+        let known = BTreeSet::from_iter(all.found.iter().filter_map(place));
         for one in operators.all_database_branches("", "", READ_TIMEOUT).await? {
-            let is_it = |old: &Difference| {
-                old.transaction_id == one.transaction_id && old.ledger() == Some(&one.database)
-            };
             // A hazard is the coordinator's record of the same loss.
-            if one.state() != State::Lost || !all.found.iter().any(is_it) {
+            if one.state() != State::Lost
+                || !known.contains(&(one.database.clone(), one.transaction_id.clone()))
+            {
                 all.found.extend(finding(&one, endpoint));
             }
             all.branches.push(one);
@@ -184,49 +188,66 @@ impl Databases {
 /// The databases whose agents have not reported since the coordinator's start. They are known only as participants
 /// whose operations are lists of branches.
 async fn silent(client: &Client, ledgers: &[Ledger], reported: &[Database]) -> Result<Vec<Database>, Error> {
-    let (mut found, mut token) = (Vec::new(), String::new());
-    loop {
-        let page = client.participants(PAGE_SIZE, &token, READ_TIMEOUT).await?;
-        for one in page.participants {
-            let is_known = ledgers.iter().any(|ledger| ledger.name == one.name)
-                || reported.iter().any(|database| database.name == one.name);
-            // After a restart, a commit whose END was lost waits for this very agent.
-            let has = |state| has_lists(client, &one.name, state);
-            if !one.joined
-                && !is_known
-                && (has(StateFilter::Committing).await? || has(StateFilter::Committed).await?)
-            {
-                found.push(Database {
-                    name: one.name,
-                    ..Database::default()
-                });
-            }
-        }
-        token = page.next_page_token;
-        if token.is_empty() {
-            return Ok(found);
+    let names = ledgers.iter().map(|ledger| &ledger.name);
+    let known = BTreeSet::from_iter(names.chain(reported.iter().map(|database| &database.name)));
+    let (mut absent, mut token) = (BTreeSet::new(), Some(String::new()));
+    while let Some(next) = token {
+        let page = client.participants(PAGE_SIZE, &next, READ_TIMEOUT).await?;
+        let away = page.participants.into_iter().filter(|one| !one.joined);
+        absent.extend(away.map(|one| one.name).filter(|name| !known.contains(name)));
+        token = Some(page.next_page_token).filter(|token| !token.is_empty());
+    }
+    let searches = match absent.len() > MAX_SEARCHES {
+        true => vec![absent],
+        false => absent.into_iter().map(|name| [name].into()).collect(),
+    };
+    let mut found = BTreeSet::new();
+    for mut names in searches {
+        // After a restart, a commit whose END was lost waits for this very agent.
+        for state in [StateFilter::Committing, StateFilter::Committed] {
+            names.retain(|name| !found.contains(name));
+            found.extend(with_lists(client, names.clone(), state).await?);
         }
     }
+    let database = |name| Database {
+        name,
+        ..Database::default()
+    };
+    Ok(found.into_iter().map(database).collect())
 }
 
-/// Whether the operation of this participant's first transaction in this state is a list of branches.
-async fn has_lists(client: &Client, name: &str, state: StateFilter) -> Result<bool, Error> {
+/// Those of these participants whose operation in their first transaction in this state is a list of branches.
+async fn with_lists(
+    client: &Client,
+    mut names: BTreeSet<String>,
+    state: StateFilter,
+) -> Result<Vec<String>, Error> {
+    let only = names.first().filter(|_| names.len() == 1).cloned();
     let mut request = ListTransactionsRequest {
         state: state.into(),
-        participant: name.to_owned(),
-        page_size: 1,
+        page_size: if only.is_some() { 1 } else { PAGE_SIZE },
+        participant: only.unwrap_or_default(),
         ..ListTransactionsRequest::default()
     };
-    loop {
+    let (mut ids, wanted) = (Vec::new(), names.clone());
+    while !names.is_empty() {
         let page = client.search(&request, READ_TIMEOUT).await?;
-        if !page.transactions.is_empty() || page.next_page_token.is_empty() {
-            let ids = page.transactions.into_iter().map(|one| one.transaction_id);
-            let views = known(&client.operators(), ids).await?;
-            let mut branches = views.iter().flat_map(|view| &view.branches);
-            return Ok(branches.any(|one| one.participant == name && is_branch_list(&one.operation)));
+        for one in page.transactions {
+            let before = names.len();
+            for branch in &one.branches {
+                names.remove(&branch.participant);
+            }
+            ids.extend((names.len() < before).then_some(one.transaction_id));
         }
         request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            break;
+        }
     }
+    let views = known(&client.operators(), ids.into_iter()).await?;
+    let branches = views.iter().flat_map(|view| &view.branches);
+    let listed = branches.filter(|one| wanted.contains(&one.participant) && is_branch_list(&one.operation));
+    Ok(listed.map(|one| one.participant.clone()).collect())
 }
 
 /// The difference for a need that says that the database lacks earlier commits.

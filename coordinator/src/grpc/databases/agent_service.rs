@@ -4,7 +4,7 @@
 //! queue.
 
 use covenant_agent::attestation::ROLE_HEADER;
-use covenant_agent::xa::{Tag, XaId};
+use covenant_agent::xa::{AWAITED_HEADER, Tag, XaId};
 use covenant_agent::{Undecided, Verdict};
 use covenant_codec::ids;
 use covenant_net::{Peer, Role};
@@ -28,6 +28,9 @@ const MAX_QUEUED_FRAMES: usize = 1_024;
 
 /// An agent's texts are cut to this size.
 const MAX_TEXT_BYTES: usize = 512;
+
+/// The most absent agents that one answer names.
+const MAX_AWAITED: usize = 64;
 
 type Frame = Result<AttendResponse, Status>;
 
@@ -73,10 +76,12 @@ impl AgentService for AgentApi {
                 .note_agent(&driver.machine, &name);
             let (machine, sessions) = (&driver.machine, &driver.sessions.open);
             let former = machine.durable_state().former.iter();
-            Ok(GetLogResponse {
+            let joined = driver.is_connected(&name) || sessions.values().any(|session| session.name == name);
+            let awaited = if joined { String::new() } else { awaited(driver) };
+            let log = GetLogResponse {
                 log: Some(ids::lineage(machine.lineage())),
                 former: former.copied().map(ids::lineage).collect(),
-                joined: sessions.values().any(|session| session.name == name),
+                joined,
                 now: Some(timestamp(unix_millis())),
                 acknowledged: machine.last_acknowledged(&name).map(ids::xid),
                 low_water: Some(ids::floor(driver.feed.losses.low_water(
@@ -84,9 +89,14 @@ impl AgentService for AgentApi {
                     &name,
                     unix_millis,
                 ))),
-            })
+            };
+            Ok((log, awaited))
         };
-        let mut response = Response::new(self.handle.call(describe).await?);
+        let (log, awaited) = self.handle.call(describe).await?;
+        let mut response = Response::new(log);
+        if let Some(tags) = awaited.parse().ok().filter(|_| !awaited.is_empty()) {
+            response.metadata_mut().insert(AWAITED_HEADER, tags);
+        }
         response
             .metadata_mut()
             .insert(covenant_agent::xa::LEASE_HEADER, self.lease_ms.into());
@@ -154,6 +164,14 @@ impl AgentService for AgentApi {
         });
         Ok(Response::new(ReceiverStream::new(queued)))
     }
+}
+
+/// The tags of the absent participants that have unfinished branches. Among many, their agents join first.
+fn awaited(driver: &Driver) -> String {
+    let machine = &driver.machine;
+    let is_owed = |name: &&Name| machine.participant(name).is_some_and(|one| one.in_progress > 0);
+    let tags = machine.away().filter(is_owed).take(MAX_AWAITED);
+    Vec::from_iter(tags.map(|name| Tag::of(name.as_str()).to_string())).join(" ")
 }
 
 fn judged(verdict: Verdict) -> JudgeBranchResponse {

@@ -1,7 +1,9 @@
 //! InventoryService: lets an agent compare its database with the retained commits, and passes lookups on to it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use covenant_agent::xa::{LOOKUP_WAIT_MS, WAIT_HEADER};
 use covenant_codec::ids;
 use covenant_losses::{Missing, Report, attempts_to_compare};
 use covenant_net::Peer;
@@ -17,6 +19,9 @@ use crate::refusal::{self, invalid};
 
 /// The most outcomes that one call on the loop reads, so that the loop is never held up.
 const SLICE: usize = 500;
+
+/// The most attempts that such a call considers. Those of other databases may need no reading.
+const SCANNED: usize = 8 * SLICE;
 
 /// The most losses that one call on the loop writes. They fill at most a third of the log's backlog.
 const MAX_WRITTEN: usize = 10_000;
@@ -61,6 +66,16 @@ impl InventoryService for InventoryApi {
 
     async fn take_lookup(&self, request: Request<TakeLookupRequest>) -> Rpc<TakeLookupResponse> {
         let name = agent(&Peer::of(&request), &request.get_ref().database)?;
+        let (waits, own) = (request.metadata().contains_key(WAIT_HEADER), name.clone());
+        let take = move |driver: &mut Driver| {
+            let lookups = &mut driver.databases.lookups;
+            Ok(lookups.take(&own).ok_or_else(|| waits.then(|| lookups.wait(own))))
+        };
+        let added = match self.0.call(take).await? {
+            Err(Some(added)) => added,
+            taken => return Ok(Response::new(taken.unwrap_or_default())),
+        };
+        let _ = tokio::time::timeout(Duration::from_millis(LOOKUP_WAIT_MS), added).await;
         let take = move |driver: &mut Driver| Ok(driver.databases.lookups.take(&name).unwrap_or_default());
         self.0.call(take).await.map(Response::new)
     }
@@ -68,10 +83,10 @@ impl InventoryService for InventoryApi {
     async fn answer_lookup(&self, request: Request<AnswerLookupRequest>) -> Rpc<AnswerLookupResponse> {
         let (peer, AnswerLookupRequest { number, evidence }) = (Peer::of(&request), request.into_inner());
         let mut evidence = evidence.unwrap_or_default();
-        agent(&peer, &evidence.database)?;
+        let name = agent(&peer, &evidence.database)?;
         evidence.problem = line(&evidence.problem);
         let pass_on = move |driver: &mut Driver| {
-            driver.databases.lookups.answered(number, evidence);
+            driver.databases.lookups.answered(&name, number, evidence);
             Ok(AnswerLookupResponse {})
         };
         self.0.call(pass_on).await.map(Response::new)
@@ -90,21 +105,27 @@ fn commits(
     let mark = request.low_water.map(ids::from_floor).unwrap_or_default();
     let after = request.after.map(ids::from_xid);
     let archived = driver.transactions.archive.attempts(log, mark, after);
-    let page = attempts_to_compare(
+    let mut page = attempts_to_compare(
         &driver.machine,
         (name, identity),
         (log, mark, after),
         archived,
-        SLICE,
+        SCANNED,
     );
+    let end = page.get(SCANNED - 1).copied();
+    driver.databases.attempts.keep_possible(name, &mut page);
     let mut answer = ListCommitsResponse {
-        next: page.get(SLICE - 1).copied().map(ids::xid),
+        next: page.get(SLICE - 1).copied().or(end).map(ids::xid),
         commits: Vec::new(),
     };
-    for xid in page {
-        let Some(view) = driver.committed(xid)? else {
-            continue;
-        };
+    for xid in page.into_iter().take(SLICE) {
+        let view = driver.committed(xid)?;
+        // One that is running may still commit.
+        if view.is_some() || !driver.machine.is_running(xid) {
+            let branches = view.iter().flat_map(|view| &view.branches);
+            (driver.databases.attempts).note(xid, branches.map(|one| &one.participant));
+        }
+        let Some(view) = view else { continue };
         if let Some((list, settled)) = driver.feed.losses.to_compare(&view, name) {
             answer.commits.push(ListedCommit {
                 xid: Some(ids::xid(xid)),

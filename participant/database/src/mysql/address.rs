@@ -114,6 +114,14 @@ impl Address {
         })
     }
 
+    pub(crate) fn host(&self) -> String {
+        let options = mysql_async::Opts::from(self.options.clone());
+        format!(
+            "{:?}",
+            (options.ip_or_hostname(), options.tcp_port(), options.socket())
+        )
+    }
+
     pub(crate) fn address_program(
         &self,
         command: &mut std::process::Command,

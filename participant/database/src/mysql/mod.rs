@@ -226,18 +226,41 @@ fn proofs_in(rows: Vec<Row>) -> Proofs {
     (marks, found)
 }
 
+/// A statement that fails leaves the transaction open.
+fn small_write(name: &str, max_silence: Duration) -> String {
+    format!(
+        "{}; INSERT INTO covenant_proof VALUES (0, '{name}'); \
+         DELETE p FROM covenant_proof AS p FORCE INDEX (PRIMARY) WHERE deadline = 0 AND xa_id = '{name}'; COMMIT",
+        begin(max_silence)
+    )
+}
+
+/// USE makes the server read the login's rights on the schema again.
+pub(crate) async fn write_in_place(
+    connection: &mut Conn,
+    schema: &str,
+    name: &str,
+    max_silence: Duration,
+) -> Result<(), Error> {
+    let write = format!(
+        "USE {}; {}{RESET}",
+        check::quoted(schema),
+        small_write(name, max_silence)
+    );
+    let Err(error) = connection.query_drop(write).await else {
+        return Ok(());
+    };
+    let ended = connection.query_drop(format!("ROLLBACK{RESET}")).await;
+    ended.map_err(|error| Error::Unavailable(Error::from(error).to_string()))?;
+    Err(Error::Statement(Error::from(error).to_string()))
+}
+
 pub(crate) async fn test_write(
     connection: &mut Conn,
     name: &str,
     max_silence: Duration,
 ) -> Result<(), Error> {
-    // A statement that fails leaves the transaction open.
-    let begin = begin(max_silence);
-    let write = format!(
-        "{begin}; INSERT INTO covenant_proof VALUES (0, '{name}'); \
-         DELETE p FROM covenant_proof AS p FORCE INDEX (PRIMARY) WHERE deadline = 0 AND xa_id = '{name}'; COMMIT"
-    );
-    connection.query_drop(write).await?;
+    connection.query_drop(small_write(name, max_silence)).await?;
     // A login with CONNECTION_ADMIN gets one more connection than all others.
     let full = "SHOW GLOBAL STATUS WHERE Variable_name = 'Threads_connected' AND Value > @@max_connections";
     match rows(connection, full).await?.is_empty() {

@@ -66,9 +66,10 @@ struct Waiting {
 }
 
 impl Waits {
+    /// [`Waits::look`] needs this on its connection, to read the rows of open branches.
+    pub(crate) const ISOLATION: &str = "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED";
+
     pub(crate) async fn start(connection: &mut Conn, address: Arc<Address>) -> Result<Self, Error> {
-        let isolation = "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED";
-        connection.query_drop(isolation).await?;
         let about = "SELECT VERSION() LIKE '%MariaDB%', DATABASE(), FLOOR(UNIX_TIMESTAMP(NOW(3)) * 1000)";
         let about: Option<(bool, String, u64)> = connection.query_first(about).await?;
         let (is_mariadb, schema, now) = about.unwrap_or_default();
@@ -93,8 +94,37 @@ impl Waits {
         wanted + Duration::from_millis(time.next_multiple_of(SLOT_MS) - time)
     }
 
+    /// The schemas of the whole server in which a table is waited for, or whose connection waits.
+    pub(crate) async fn schemas(&mut self, connection: &mut Conn) -> Result<Vec<String>, Error> {
+        if self.are_none(connection).await? {
+            return Ok(Vec::new());
+        }
+        let found = self.read(connection).await;
+        self.looked = Some(Instant::now());
+        let (mut schemas, waiters) = match found {
+            Ok((waiting, _)) if waiting.is_empty() => return Ok(Vec::new()),
+            Ok((waiting, _)) => {
+                // A name may have dots of its own.
+                let tables = waiting.values().map(|one| &one.table);
+                let schemas =
+                    tables.flat_map(|name| name.match_indices('.').map(|(at, _)| name[..at].to_owned()));
+                let ids = Vec::from_iter(waiting.keys().map(u64::to_string)).join(", ");
+                (schemas.collect(), format!("id IN ({ids})"))
+            }
+            // The cache is stale, so any statement may be waiting.
+            Err(Error::Statement(_)) => (
+                Vec::new(),
+                "info IS NOT NULL AND id <> CONNECTION_ID()".to_owned(),
+            ),
+            Err(error) => return Err(error),
+        };
+        let own = format!("SELECT DISTINCT db FROM information_schema.processlist WHERE {waiters}");
+        schemas.extend(rows(connection, &own).await?.concat());
+        Ok(schemas)
+    }
+
     /// Whether one query shows that nothing waits. A whole look takes several.
-    pub(crate) async fn are_none(&self, connection: &mut Conn) -> Result<bool, Error> {
+    async fn are_none(&self, connection: &mut Conn) -> Result<bool, Error> {
         let any = if self.is_mariadb {
             "SELECT 1 FROM information_schema.processlist WHERE info IS NOT NULL AND id <> CONNECTION_ID() LIMIT 1"
         } else {

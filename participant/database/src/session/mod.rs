@@ -6,6 +6,9 @@
 mod attestations;
 mod commits;
 mod health;
+mod lookout;
+mod lookups;
+mod pace;
 mod pool;
 mod progress;
 mod requests;
@@ -27,24 +30,25 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use crate::activity::Activity;
 use crate::commands::{Command, Reply};
 use crate::coordinator::{Coordinator, Log};
 use crate::joining::Joined;
+use crate::neighbours::Neighbours;
 use crate::report::Reporter;
 use crate::{Database, Error};
 use attestations::Attestations;
 use commits::Commits;
-use pool::Pool;
+use pace::Pace;
 use progress::Writer;
 use requests::{Lane, Queue};
 use sweeps::Sweeps;
 use work::{Scan, Work};
 
-/// How often the agent looks for branches that are past their deadline, deletes proofs, and reports.
-const SWEEP_PERIOD: Duration = Duration::from_secs(1);
+/// After the coordinator has announced its position, a settlement waits for two sweeps that began later.
+const SWEEPS_AFTER_NEWS: u32 = 3;
 
 /// The pause before a job repeats what had to wait.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -81,7 +85,7 @@ struct Session<'a> {
     former: Vec<Lineage>,
     originals: Vec<Lineage>,
     reporter: &'a mut Reporter,
-    activity: &'a Activity,
+    pace: Pace,
     running: FuturesUnordered<BoxFuture<'a, Done>>,
     lanes: [Queue; 3],
     /// The highest mark that a job wants promised.
@@ -107,19 +111,20 @@ struct Session<'a> {
 pub(crate) async fn run(
     joined: Joined,
     (database, coordinator): (&Database, &Coordinator),
-    activity: &Activity,
+    (neighbours, activity): (&Neighbours, &Activity),
     memory: &mut Joining,
     reporter: &mut Reporter,
     commands: &mut mpsc::Receiver<Command>,
 ) -> Error {
     let work = Work::new(
         (database, coordinator),
+        (neighbours, activity),
         joined.tables,
         (
             Writer::new(joined.tables, joined.progress, joined.max_silence),
             joined.has_other_logs,
         ),
-        (Pool::new(joined.connection, activity.clone()), joined.instance),
+        (joined.connection, joined.instance, joined.place),
     );
     let mut session = Session {
         machine: Agent::default(),
@@ -127,7 +132,7 @@ pub(crate) async fn run(
         former: joined.former.clone(),
         originals: joined.originals,
         reporter,
-        activity,
+        pace: Pace::new(database.idle_period, joined.judge.is_some(), neighbours),
         running: FuturesUnordered::new(),
         lanes: Default::default(),
         to_promise: Floor::default(),
@@ -167,10 +172,14 @@ impl<'a> Session<'a> {
         commands: &mut mpsc::Receiver<Command>,
     ) -> Result<Infallible, Error> {
         self.frame(first)?;
-        self.start(self.work.tend().map(Done::Ended));
-        self.start(self.work.serve_stamps(self.former.clone()).map(Done::Ended));
-        let mut sweeps = tokio::time::interval(SWEEP_PERIOD);
-        sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let work = self.work;
+        self.start(work.tend_pool().map(Done::Ended));
+        self.start(work.test_health().map(Done::Ended));
+        self.start(work.look_out().map(Done::Ended));
+        self.start(work.serve_lookups().map(Done::Ended));
+        self.start(work.serve_stamps(self.former.clone()).map(Done::Ended));
+        let mut sweep = std::pin::pin!(tokio::time::sleep_until(self.pace.next));
+        let mut stirred = Box::pin(work.stirred.notified());
         let (mut retry, mut is_retry_due) = (std::pin::pin!(tokio::time::sleep(Duration::ZERO)), false);
         let coordinator = self.work.coordinator;
         loop {
@@ -180,6 +189,9 @@ impl<'a> Session<'a> {
                 is_retry_due = true;
                 retry.as_mut().reset(Instant::now() + RETRY_PAUSE);
             }
+            if sweep.deadline() != self.pace.next {
+                sweep.as_mut().reset(self.pace.next);
+            }
             tokio::select! {
                 frame = coordinator.next(&mut inbound) => self.frame(frame?)?,
                 Some(done) = self.running.next() => self.round(done)?,
@@ -188,8 +200,13 @@ impl<'a> Session<'a> {
                     is_retry_due = false;
                     self.step(Event::Retry);
                 }
+                () = &mut stirred => {
+                    stirred.set(work.stirred.notified());
+                    self.pace.stir(1);
+                }
                 // The coordinator's clock decides what is overdue.
-                _ = sweeps.tick(), if !self.is_asking_for_log => {
+                () = &mut sweep, if !self.is_asking_for_log => {
+                    self.pace.begin();
                     self.reporter.show_problem(self.work.health.problem().clone());
                     self.is_asking_for_log = true;
                     let (role, asked) = (self.attestations.role(), Instant::now());
@@ -251,7 +268,10 @@ impl<'a> Session<'a> {
 
     fn frame(&mut self, frame: JoinResponse) -> Result<(), Error> {
         if !frame.messages.is_empty() {
-            self.activity.note();
+            self.work.activity.note();
+        }
+        if frame.welcome.is_none() {
+            self.pace.stir(SWEEPS_AFTER_NEWS);
         }
         for message in frame.messages {
             let invalid = |why| Error::Coordinator(format!("it sent an invalid frame: {why}"));
@@ -315,6 +335,7 @@ impl<'a> Session<'a> {
 
     fn command(&mut self, command: Command) {
         let work = self.work;
+        self.pace.stir(1);
         match command {
             Command::Release(id) => self.step(Event::Dropped(id.branch)),
             Command::Resolve(id, resolution, reply) => self.start(async move {

@@ -23,6 +23,9 @@ const SPARE_TIME: Duration = Duration::from_secs(5);
 /// How long no connection is added after the server has refused one.
 const FULL_PAUSE: Duration = Duration::from_secs(30);
 
+/// How long the periodic work of an idle agent waits for its only connection, before it gets a second one.
+const IDLE_PATIENCE: Duration = Duration::from_millis(250);
+
 pub(super) struct Pool {
     state: Mutex<State>,
     /// One permit for each idle connection.
@@ -114,11 +117,14 @@ impl Pool {
                 () = self.wanted.notified() => {}
                 _ = reviews.tick() => self.review(),
             }
+            if self.is_short() {
+                let _ = tokio::time::timeout(IDLE_PATIENCE, self.activity.until_busy()).await;
+            }
             while self.is_short() {
                 let is_spare = self.state().waiting == 0;
                 match open().await {
                     Ok(connection) => self.add(connection),
-                    Err(error @ (Error::Moved | Error::Replaced | Error::Stored(_))) => return error,
+                    Err(error) if error.is_another_database() => return error,
                     Err(error) => {
                         tracing::debug!("the agent goes on without a further connection: {error}");
                         match is_spare {

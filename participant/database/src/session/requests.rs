@@ -96,7 +96,7 @@ impl Session<'_> {
                 // The partners' rows then say how far the deletion has come.
                 branches.sort_by_cached_key(|branch| self.machine.proven().get(branch).copied());
                 self.start(
-                    work.delete_proofs(self.progress(mark), branches, self.sweeps.is_thorough())
+                    work.delete_proofs(self.progress(mark), branches, self.sweeps.is_thorough)
                         .map(move |result| one(task, result)),
                 );
             }

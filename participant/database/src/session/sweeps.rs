@@ -18,9 +18,6 @@ use crate::prepared::Prepared;
 use crate::report::Survey;
 use crate::tables::MAX_SCANNED_PROOFS;
 
-/// One sweep in so many also checks the database's settings, and reads the proofs however many there are.
-const SWEEPS_PER_THOROUGH_ONE: u64 = 10;
-
 /// How far a thorough sweep looks back. A branch may be prepared after its deadline, and committed before a sweep lists it.
 const LOOK_BACK_MS: u64 = 60_000;
 
@@ -30,7 +27,10 @@ const MANY_PROOFS: usize = 5_000;
 /// What the sweeps of a session remember.
 #[derive(Default)]
 pub(super) struct Sweeps {
-    count: u64,
+    /// Whether the last one was thorough.
+    pub(super) is_thorough: bool,
+    /// Whether one has been planned since the session began, or since its mark was held back.
+    has_stored: bool,
     /// The coordinator's clock at the last one.
     now: UnixMillis,
     /// The coordinator's last answer.
@@ -49,14 +49,10 @@ pub(super) struct Sweeps {
 }
 
 impl Sweeps {
-    pub(super) fn is_thorough(&self) -> bool {
-        self.count.is_multiple_of(SWEEPS_PER_THOROUGH_ONE)
-    }
-
     /// The first mark after a loss was settled is stored at once. Until then, an inventory would list that loss again.
     pub(super) fn note_low_water(&mut self, mark: Floor) {
         if self.low_water == Floor::default() && mark != self.low_water {
-            self.count = 0;
+            self.has_stored = false;
         }
         self.low_water = mark;
     }
@@ -75,15 +71,16 @@ impl Sweeps {
 impl Session<'_> {
     pub(super) fn plan_sweep(&mut self, now: UnixMillis) -> Sweep {
         let sweeps = &mut self.sweeps;
-        (sweeps.count, sweeps.now) = (sweeps.count + 1, now);
-        let is_thorough = sweeps.is_thorough();
+        let is_thorough = self.pace.take_thorough(self.work.activity.is_idle());
+        (sweeps.is_thorough, sweeps.now) = (is_thorough, now);
+        let is_first = !std::mem::replace(&mut sweeps.has_stored, true);
         let stored = self.work.progress.stored();
         let (position, mark) = (stored.position, stored.low_water);
         // The mark of an idle database is stored too, because the next inventory reads all commits above it.
-        let is_due = is_thorough || sweeps.count == 1 || self.work.progress.rules().has_leftovers();
+        let is_due = is_thorough || is_first || self.work.progress.rules().has_leftovers();
         let has_advanced = position < self.position || (mark < sweeps.low_water && is_due);
         let sweeps = &self.sweeps;
-        let is_brief = !is_thorough && !has_advanced && self.activity.is_idle();
+        let is_brief = !is_thorough && !is_first && !has_advanced && self.work.activity.is_idle();
         Sweep {
             now,
             progress: self.progress(if has_advanced { sweeps.low_water } else { mark }),
@@ -135,7 +132,7 @@ impl Session<'_> {
         let is_ours = |branch: &&BranchId| branch.log == tables.log || self.former.contains(&branch.log);
         self.sweeps.late.extend(prepared.iter().filter(is_ours).cloned());
         if !self.sweeps.overdue.is_empty() || !self.machine.findings().is_empty() {
-            self.activity.note();
+            self.work.activity.note();
         }
         self.step(Event::Answer(Task::Scan, Answer::Scanned { prepared, committed }));
         self.reporter.report(&Survey {
@@ -145,5 +142,15 @@ impl Session<'_> {
             prepared: &scan.prepared,
             findings: self.machine.findings(),
         });
+        // Nothing deletes the proofs of a former log.
+        let has_proofs = self
+            .machine
+            .proven()
+            .values()
+            .any(|xid| xid.lineage == tables.log)
+            || self.work.progress.rules().has_leftovers();
+        if self.work.activity.is_idle() && !has_proofs && self.reporter.is_blank() {
+            self.pace.rest();
+        }
     }
 }

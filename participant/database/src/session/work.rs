@@ -7,13 +7,15 @@ use covenant_agent::xa::XaId;
 use covenant_agent::{Answer, BranchId, Marks, Task};
 use covenant_proto::v1::BranchResolution;
 use covenant_rules::{Decision, Floor, Lineage, UnixMillis, Xid};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use super::health::Health;
 use super::pool::{MAX_CONNECTIONS, Pool};
 use super::progress::{Step, Writer};
+use crate::activity::Activity;
 use crate::connection::Connection;
 use crate::coordinator::Coordinator;
+use crate::neighbours::Neighbours;
 use crate::prepared::Prepared;
 use crate::tables::Tables;
 use crate::{Database, Error, other_logs};
@@ -47,13 +49,19 @@ pub(super) struct Scan {
 
 pub(super) struct Work<'a> {
     pub(super) coordinator: &'a Coordinator,
-    database: &'a Database,
+    pub(super) database: &'a Database,
+    pub(super) neighbours: &'a Neighbours,
+    pub(super) activity: &'a Activity,
+    /// Ends a rest of the sweeps.
+    pub(super) stirred: Notify,
     pub(super) tables: Tables,
     pub(super) health: Health,
     pub(super) progress: Writer,
     /// Whether the database had marks of other logs when the session began.
     has_other_logs: bool,
-    instance: Vec<Vec<String>>,
+    pub(super) instance: Vec<Vec<String>>,
+    /// What the server calls the database.
+    pub(super) place: String,
     pub(super) pool: Pool,
     writers: Semaphore,
     calls: Semaphore,
@@ -62,33 +70,35 @@ pub(super) struct Work<'a> {
 impl<'a> Work<'a> {
     pub(super) fn new(
         (database, coordinator): (&'a Database, &'a Coordinator),
+        (neighbours, activity): (&'a Neighbours, &'a Activity),
         tables: Tables,
         (progress, has_other_logs): (Writer, bool),
-        (pool, instance): (Pool, Vec<Vec<String>>),
+        (connection, instance, place): (Connection, Vec<Vec<String>>, String),
     ) -> Self {
         Self {
             coordinator,
             database,
+            neighbours,
+            activity,
+            stirred: Notify::new(),
             tables,
             health: Health::default(),
             progress,
             has_other_logs,
             instance,
-            pool,
+            place,
+            pool: Pool::new(connection, activity.clone()),
             writers: Semaphore::new(MAX_WRITERS),
             calls: Semaphore::new(MAX_CALLS),
         }
     }
 
-    /// Keeps the pool at its size and tests the database, until one of the two finds that the session must end.
-    pub(super) async fn tend(&self) -> Error {
-        tokio::select! {
-            error = self.pool.adapt(|| self.further_connection()) => error,
-            error = self.health.watch(|| self.test_write()) => error,
-        }
+    /// Keeps the pool at its size, until it finds that the session must end.
+    pub(super) async fn tend_pool(&self) -> Error {
+        self.pool.adapt(|| self.further_connection()).await
     }
 
-    async fn connect(&self) -> Result<Connection, Error> {
+    pub(super) async fn connect(&self) -> Result<Connection, Error> {
         let mut connection = self.database.connect().await?;
         match connection.instance().await? == self.instance {
             true => Ok(connection),
@@ -96,17 +106,10 @@ impl<'a> Work<'a> {
         }
     }
 
-    async fn further_connection(&self) -> Result<Connection, Error> {
+    pub(super) async fn further_connection(&self) -> Result<Connection, Error> {
         let mut connection = self.connect().await?;
         self.progress.check_not_restored(&mut connection).await?;
         Ok(connection)
-    }
-
-    async fn test_write(&self) -> Result<(), Error> {
-        // The pool itself may have taken the last free connection.
-        let mut connection = self.connect().await.inspect_err(|_| self.pool.make_room())?;
-        let name = format!("test {} {:032x}", self.tables.tag, self.tables.log.0);
-        connection.test_write(&name, self.progress.max_silence).await
     }
 
     pub(super) async fn write<T>(&self, work: impl AsyncFnOnce(&mut Connection) -> T) -> T {

@@ -63,7 +63,7 @@ impl Check {
             connected => connected?,
         };
         self.find_pooler(&connector.0, &connection).await?;
-        self.find(&connection).await
+        self.find(&connection, false).await
     }
 
     /// Opens a connection with Covenant's session settings, and checks the database on it.
@@ -89,8 +89,10 @@ impl Check {
             // Other callers go on meanwhile, instead of all checking at once.
             *passed = Instant::now();
         }
+        // An agent has its session for itself, and planning takes most of the time of a check.
+        let cached = self.purpose == Purpose::Agent;
         // Boxed, so that the future of every call stays small.
-        Box::pin(self.enforce(connection)).await
+        Box::pin(self.enforce(connection, cached)).await
     }
 
     /// Configures a new connection and checks the database.
@@ -99,11 +101,11 @@ impl Check {
         if !self.find_pooler(hosts, connection).await? {
             bounded(configure(connection, self.purpose.keeps_isolation())).await?;
         }
-        self.enforce(connection).await
+        self.enforce(connection, false).await
     }
 
-    async fn enforce(&self, connection: &Connection) -> Result<(), Error> {
-        let found = self.find(connection).await;
+    async fn enforce(&self, connection: &Connection, cached: bool) -> Result<(), Error> {
+        let found = self.find(connection, cached).await;
         let mut state = self.state();
         state.passed = None;
         let found = found?;
@@ -117,8 +119,8 @@ impl Check {
         Ok(())
     }
 
-    /// The statements have types and no names, so they work through any pooler.
-    async fn find(&self, connection: &Connection) -> Result<Vec<Finding>, Error> {
+    /// Unless they are `cached`, the statements have types and no names, so they work through any pooler.
+    async fn find(&self, connection: &Connection, cached: bool) -> Result<Vec<Finding>, Error> {
         let purpose = self.purpose;
         let (tables, commands): (Vec<_>, Vec<_>) = purpose.tables().into_iter().unzip();
         let (prepares, flushes) = (purpose.prepares(), purpose.flushes());
@@ -128,10 +130,18 @@ impl Check {
             (&prepares, Type::BOOL),
             (&flushes, Type::BOOL),
         ];
-        let both = try_join(
-            connection.query_typed_one(finding::SETTINGS, &[]),
-            connection.query_typed(include_str!("catalog.sql"), &values),
-        );
+        let catalog = async {
+            let sql = include_str!("catalog.sql");
+            if !cached {
+                return connection.query_typed(sql, &values).await;
+            }
+            let types = values.each_ref().map(|(_, kind)| kind.clone());
+            let statement = connection.prepare_typed_cached(sql, &types).await?;
+            connection
+                .query(&statement, &values.each_ref().map(|(value, _)| *value))
+                .await
+        };
+        let both = try_join(connection.query_typed_one(finding::SETTINGS, &[]), catalog);
         let (settings, catalog) = within(SILENCE_MS, both).await?;
         let mut found = Vec::from_iter(self.state().pooler.clone());
         found.extend(finding::of_settings(&settings, purpose, self.prepared));

@@ -20,6 +20,15 @@ use crate::time::{millis, timestamp};
 /// The most transactions that are listed for one database. Its span of time covers the others.
 const MAX_NAMED: usize = 1_000;
 
+/// The same for all databases after one report. That leaves room in the log's backlog.
+const MAX_NAMED_AT_ONCE: usize = 10_000;
+
+/// A span names so many other databases in any case. Beyond that it names only those that have evidence about its own.
+const ALWAYS_NAMED: usize = 16;
+
+/// A doubt that names so many lasts until the log was replaced, so no further database can add to it.
+const MAX_WITNESSES: usize = 64;
+
 const PARTNER_DETAIL: &str = "the log has lost the commits of this time. Another database has recorded commits together with this \
     one, whose marks are from before them. Unless its agent stopped just then, it has gone back: compare your own tables and correct its keys";
 const SPAN_DETAIL: &str = "the log has lost the commits of this time, and another database has newer ones than this one. If it \
@@ -37,6 +46,16 @@ pub(super) fn withdraw_doubts(losses: &Losses, span: &LossRecord) -> Vec<LossRec
         .filter(|one| one.loss.as_ref().is_some_and(is_named));
     named.chain([span]).map(withdrawn).collect()
 }
+
+/// What a database had reported of a log, as far as a later report of the same copy can differ.
+type Summary = (
+    Option<(Floor, Option<UnixMillis>, [usize; 2])>,
+    Option<(Option<Floor>, usize)>,
+);
+
+/// The logs whose databases were compared after the last report.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Compared(BTreeMap<Lineage, BTreeMap<Name, Summary>>);
 
 pub(super) struct Comparison<'a> {
     pub(super) losses: &'a Losses,
@@ -57,6 +76,14 @@ struct Side<'a> {
     unnamed: Floor,
 }
 
+impl Side<'_> {
+    /// Whether it can cast doubt on that database, now or after a branch was committed or an outcome has expired.
+    fn may_show_lack_of(&self, this: &Remains) -> bool {
+        let has_branches = !self.remains.proven.is_empty() || !self.remains.prepared.is_empty();
+        has_branches || this.low_water < self.partner.mark.max(self.unnamed)
+    }
+}
+
 impl Comparison<'_> {
     fn span(&self, name: &Name) -> Option<&LossRecord> {
         self.losses
@@ -65,16 +92,60 @@ impl Comparison<'_> {
     }
 
     fn partner(&self, name: &Name, other: &Name) -> Option<Partner> {
-        let pair = Tag::of_pair(name.as_str(), other.as_str());
-        self.log.evidence.get(name)?.partners.get(&pair).copied()
+        let partners = Some(&self.log.evidence.get(name)?.partners).filter(|all| !all.is_empty())?;
+        partners
+            .get(&Tag::of_pair(name.as_str(), other.as_str()))
+            .copied()
+    }
+
+    fn summary(&self, name: &Name) -> Summary {
+        let (remains, evidence) = (self.log.databases.get(name), self.log.evidence.get(name));
+        (
+            remains.map(|one| (one.low_water, one.stored, [one.proven.len(), one.prepared.len()])),
+            evidence.map(|one| (one.since, one.partners.len())),
+        )
+    }
+
+    /// Compares all pairs the first time. Later it compares only those of a `reporter` that has news.
+    pub(super) fn run(
+        &self,
+        all: &BTreeSet<Name>,
+        reporter: Option<(&Name, bool)>,
+        (before, after): (&mut Compared, &mut Compared),
+        changes: &mut Vec<LossRecord>,
+    ) {
+        let earlier = before.0.remove(&self.lineage);
+        let only = reporter.map(|(name, _)| name).filter(|_| earlier.is_some());
+        let known = after.0.entry(self.lineage).or_insert(earlier.unwrap_or_default());
+        let is_newcomer = |name| reporter == Some((name, true));
+        match only {
+            Some(name) => {
+                let summary = self.summary(name);
+                if known.insert(name.clone(), summary) == Some(summary) && !is_newcomer(name) {
+                    return;
+                }
+            }
+            None => known.extend(all.iter().map(|name| (name.clone(), self.summary(name)))),
+        }
+        for name in all.iter().filter(|name| self.concerns(name)) {
+            // Only this report may have shown that a database without marks is concerned.
+            let was_concerned = self.log.databases.contains_key(name) || !self.is_recovered();
+            let only = only.filter(|only| *only != name && was_concerned);
+            let room = MAX_NAMED_AT_ONCE.min(MAX_LOSSES.saturating_sub(self.losses.entries.len()));
+            changes.extend(self.of(name, is_newcomer(name), only, room.saturating_sub(changes.len())));
+        }
+    }
+
+    fn is_recovered(&self) -> bool {
+        let mut entry = self.losses.with_id(id(REPLACED, self.lineage));
+        self.own.former.contains(&self.lineage) || entry.any(|one| one.settled)
     }
 
     /// A database without marks of the log is empty or older than the log, unless it was added after the recovery.
-    pub(super) fn concerns(&self, name: &Name) -> bool {
-        let mut entry = self.losses.with_id(id(REPLACED, self.lineage));
-        let is_recovered = self.own.former.contains(&self.lineage) || entry.any(|one| one.settled);
-        let knows_it = |other: &Name| other == name || self.partner(other, name).is_some();
-        !is_recovered || self.log.databases.keys().any(knows_it)
+    fn concerns(&self, name: &Name) -> bool {
+        let databases = &self.log.databases;
+        let knows_it = |other: &Name| self.partner(other, name).is_some();
+        databases.contains_key(name) || !self.is_recovered() || databases.keys().any(knows_it)
     }
 
     fn sides<'a>(&self, pair: [(&Name, &'a Remains); 2]) -> [Side<'a>; 2] {
@@ -96,14 +167,15 @@ impl Comparison<'_> {
 
     /// Compares a copy with each other database only once, because the evidence changes when an operator deletes proofs.
     /// Its span names those others, and is stored as settled if they showed nothing.
-    pub(super) fn of(&self, name: &Name, is_newcomer: bool) -> Vec<LossRecord> {
+    fn of(&self, name: &Name, is_newcomer: bool, only: Option<&Name>, room: usize) -> Vec<LossRecord> {
         let (nothing, mut changes) = (Remains::default(), Vec::new());
         let this = self.log.databases.get(name).unwrap_or(&nothing);
         let mut record = LossRecord {
             settled: true,
             ..LossRecord::default()
         };
-        let has_reported = |other: &String| self.log.databases.keys().any(|one| one.as_str() == other);
+        let has_reported =
+            |other: &String| Name::new(other).is_ok_and(|name| self.log.databases.contains_key(&name));
         let is_newer =
             |span: &Loss| millis(span.time) < this.stored && span.participants.iter().all(has_reported);
         match self.span(name) {
@@ -120,14 +192,26 @@ impl Comparison<'_> {
             detail: SPAN_DETAIL.into(),
             ..Loss::default()
         });
-        let is_new = |other: &Name| other != name && !span.participants.contains(&other.to_string());
-        let others = Vec::from_iter(self.log.databases.iter().filter(|(other, _)| is_new(other)));
-        if others.is_empty() {
-            return changes;
-        }
+        let others = match only.filter(|_| changes.is_empty()) {
+            Some(only) => Vec::from_iter(self.log.databases.get_key_value(only)),
+            None => self.log.databases.iter().collect(),
+        };
+        let (was_doubted, compared) = (!record.settled || record.settled_at > 0, span.participants.len());
         let (mut until, mut named) = (None, BTreeMap::<_, Vec<String>>::new());
+        let is_full = |span: &Loss, until: Option<_>| {
+            span.participants.len() >= MAX_WITNESSES && (was_doubted || until.is_some())
+        };
         for (other_name, other) in others {
+            if is_full(&span, until) {
+                break;
+            }
+            if other_name == name || span.participants.iter().any(|one| one == other_name.as_str()) {
+                continue;
+            }
             let [this, other] = self.sides([(name, this), (other_name, other)]);
+            if span.participants.len() >= ALWAYS_NAMED && !other.may_show_lack_of(this.remains) {
+                continue;
+            }
             span.participants.push(other_name.to_string());
             if self.is_behind(this.remains, other.partner) {
                 span.detail = PARTNER_DETAIL.into();
@@ -140,8 +224,13 @@ impl Comparison<'_> {
                 has.or_default().push(other_name.to_string());
             }
         }
-        let room = MAX_NAMED.min(MAX_LOSSES.saturating_sub(self.losses.entries.len()));
-        for ((created, id, deadline), mut participants) in named.into_iter().rev().take(room) {
+        if span.participants.len() == compared {
+            return changes;
+        }
+        if is_full(&span, until) {
+            until = until.max(Some(self.own.began));
+        }
+        for ((created, id, deadline), mut participants) in named.into_iter().rev().take(room.min(MAX_NAMED)) {
             participants.dedup();
             changes.push(open(Loss {
                 id: id.to_string(),
@@ -201,6 +290,9 @@ impl Comparison<'_> {
 
     /// The commits that `other` has proofs of, and `this` may lack.
     fn lacking<'a>(&self, this: &Side<'_>, other: &Side<'a>) -> Vec<&'a BranchId> {
+        if other.remains.proven.is_empty() {
+            return Vec::new();
+        }
         let traces = this.remains.proven.iter().chain(&this.remains.prepared);
         let known = BTreeSet::from_iter(traces.map(|one| &one.transaction_id));
         // The agents do not delete the proofs of a transaction at the same moment.

@@ -382,3 +382,55 @@ fn a23_a_proof_that_waits_for_a_broker_casts_no_doubt_on_a_database_whose_mark_h
         assert_eq!(desk.listed(), expected);
     }
 }
+
+/// Lets 500 databases report in turn, twice, and returns the list and the number of names in all records.
+fn report_many(of: impl Fn(usize, &Name) -> (Remains, Evidence)) -> (Desk, usize) {
+    let (mut desk, mut compared, mut written) = (Desk::default(), Compared::default(), 0);
+    let own = OwnLog {
+        began: BEGAN,
+        former: &[],
+        has_attempt: &|_, _| false,
+        has_transaction: &|_| false,
+    };
+    for (at, is_first) in [true, false].into_iter().flat_map(|first| (0..500).map(move |at| (at, first))) {
+        let name = Name::new(&format!("db{at:03}")).unwrap();
+        let (remains, evidence) = of(at, &name);
+        desk.logs.note_evidence(&name, vec![(LOG, remains, evidence)], is_first);
+        let reporter = Some((&name, is_first));
+        for record in (desk.logs).plan_after(&desk.losses, &own, own.has_attempt, reporter, &mut compared) {
+            assert!(is_first, "{record:?}");
+            written += 1 + record.loss.as_ref().unwrap().participants.len();
+            desk.losses.apply(record);
+        }
+    }
+    assert_eq!(desk.logs.plan(&desk.losses, &own), []);
+    (desk, written)
+}
+
+#[test]
+fn a23_among_many_the_one_that_is_behind_is_found_by_its_partner_in_either_order() {
+    for (behind, partner) in [(100, 400), (400, 100)] {
+        let (desk, written) = report_many(|at, name| {
+            let mut more = evidence(Some(Floor::default()));
+            let (_, shared) = more.partners.pop_first().unwrap();
+            let pair = Tag::of_pair(name.as_str(), &format!("db{behind}"));
+            more.partners.extend((at == partner).then_some((pair, shared)));
+            (remains(0, &SWEPT[..if at == behind { 3 } else { 6 }]), more)
+        });
+        assert_eq!(desk.listed(), format!(":log-0 db{behind}:older"));
+        assert!(written < 500 * 30, "{written}");
+    }
+}
+
+#[test]
+fn a23_among_many_that_all_have_proofs_a_doubt_stops_growing_and_lasts_until_the_new_log() {
+    let (desk, written) = report_many(|at, _| {
+        let mut remains = remains(0, &SWEPT);
+        remains.proven.insert(branch(100 + at as u64));
+        (remains, evidence(Some(Floor::default())))
+    });
+    let spans = Vec::from_iter(desk.open().into_iter().filter(|one| one.id.starts_with(OLDER)));
+    assert_eq!(spans.len(), 500);
+    assert!(spans.iter().all(|one| millis(one.until) == Some(BEGAN)));
+    assert!(written < 500 * 500, "{written}");
+}

@@ -75,7 +75,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if args.site {
         let (holder, databases) = (
             args.hold.holder(&args.endpoint, "backup --site")?,
-            args.file.databases(&args.databases)?.0,
+            args.file.databases(&args.databases)?,
         );
         return super::site::back_up(
             &args.to,

@@ -3,9 +3,10 @@
 
 use std::fs::File;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use covenant_client::{Client, Link};
-use covenant_loadtest::Options;
+use covenant_loadtest::{Many, Options};
 
 use crate::args::READ_TIMEOUT;
 use crate::exit::{Exit, Failure};
@@ -14,6 +15,7 @@ use crate::participant_client::check_name;
 use crate::stop::{Stop, StopArgs, unless_stopped};
 
 #[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("sql").args(["databases", "many_databases"]))]
 #[command(after_help = "\
 Without --rate, each caller waits for the answer to one transfer before it sends the next (closed loop). With
 --rate, transfers start at a fixed rate (open loop), and latency is measured from the planned start of each
@@ -40,6 +42,7 @@ Examples:
   covenant bench --compare -o json                             needs PostgreSQL 15 or later on this machine
   covenant bench --presumptions --accounts 100                 presumed abort and presumed commit
   covenant bench --databases                                   your own SQL; needs PostgreSQL 13 or later
+  covenant bench --many-databases 500 --duration 20s           idle databases beside two busy ones
   covenant bench --endpoint http://127.0.0.1:7400 --ledger ledger-a=http://127.0.0.1:7410 \\
                  --ledger ledger-b=http://127.0.0.1:7411")]
 pub(crate) struct Args {
@@ -75,8 +78,19 @@ pub(crate) struct Args {
     /// The report also counts each side's statements and round trips.
     #[arg(long, conflicts_with_all = ["endpoint", "rate", "compare", "events", "sagas", "tls", "etcd", "branches", "aborts", "read_only", "skew", "seed", "caller_processes"])]
     databases: bool,
-    /// With --databases: put the second database in MariaDB, or in the MySQL that MYSQL_BINDIR names.
-    #[arg(long, requires = "databases")]
+    /// Measure what this many idle databases cost their PostgreSQL server and the coordinator, how fast orders are in
+    /// two of them, and how soon those go on after the coordinator is killed. With --etcd, a standby takes over.
+    ///
+    /// It compares with 2 databases and with a tenth. Four callers, or --concurrency, run for --duration in each of
+    /// three rounds. Each PostgreSQL database needs 8 MB of disk.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..=2_048), conflicts_with_all = ["endpoint", "rate", "compare", "events", "sagas", "tls", "http", "deadlocks", "presumptions", "branches", "aborts", "read_only", "skew", "seed", "caller_processes"])]
+    many_databases: Option<u32>,
+    /// With --many-databases: the coordinator's option of this name.
+    #[arg(long, value_name = "DURATION", requires = "many_databases", default_value = "5s", value_parser = crate::settings::idle_check_period)]
+    idle_check_period: u64,
+    /// With --databases: put the second database in MariaDB, or in the MySQL that MYSQL_BINDIR names. With
+    /// --many-databases: put all there.
+    #[arg(long, requires = "sql")]
     mariadb: bool,
     /// With --databases: compare Covenant with and without one snapshot of both databases a second, at 16 at a time.
     /// It does so again with ten times the accounts.
@@ -124,7 +138,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     args.options.check()?;
     let ended = if args.compare {
         unless_stopped(Stop::on_signal()?, compare(args)).await
-    } else if args.databases {
+    } else if args.databases || args.many_databases.is_some() {
         unless_stopped(Stop::on_signal()?, databases(args)).await
     } else if args.events
         || args.sagas
@@ -182,6 +196,15 @@ async fn in_turns(args: Args) -> Result<Exit, Failure> {
 
 async fn databases(args: Args) -> Result<Exit, Failure> {
     let (report, tables) = match args.mariadb {
+        is_mariadb if args.many_databases.is_some() => {
+            let many = Many {
+                count: args.many_databases.unwrap_or_default(),
+                is_mariadb,
+                etcd: args.etcd.as_deref(),
+                idle_check_period: Duration::from_millis(args.idle_check_period),
+            };
+            covenant_loadtest::measure_many_databases(&args.options, &many).await?
+        }
         mariadb if args.snapshots => covenant_loadtest::measure_snapshots(&args.options, mariadb).await?,
         true => covenant_loadtest::measure_with_mariadb(&args.options).await?,
         false => covenant_loadtest::measure_databases(&args.options).await?,

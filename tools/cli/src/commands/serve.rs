@@ -2,25 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use covenant_coordinator::config::Retention;
 use covenant_coordinator::{Config, Error, Listeners, Setup, serve_with};
-use covenant_database::{Handle, Route};
+use covenant_database::Route;
 use covenant_net::Gate;
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
-use super::database::{Databases, test_access};
+use super::database::{Change, Running};
 use super::first_start;
 use crate::exit::{Exit, Failure};
 use crate::init::Init;
 use crate::logging::LogArgs;
 use crate::servers;
 use crate::settings::{ConfigArgs, Settings, refused};
-use crate::stop::StopArgs;
+use crate::stop::{StopArgs, on_hangup};
 
 /// Run a coordinator.
 #[derive(clap::Args)]
@@ -36,8 +34,9 @@ On SIGTERM or SIGINT it refuses new work, waits for running transactions, and st
 sessions.drain_ms (10 s by default; also COVENANT_SESSIONS__DRAIN_MS). Participants can still join during that
 time.
 
-On SIGHUP it reads the configuration again, and applies retention.*, tls_*, access_file and insecure. Other
-changes need a restart.
+On SIGHUP it reads the configuration again, and applies retention.*, tls_*, access_file and insecure. It also
+adds the new databases, and removes each missing one as soon as it has nothing unfinished. Other changes need a
+restart.
 
 Every option can also come from a file: see `covenant config show --help`. `covenant config check` tries the
 configuration before a start.
@@ -75,7 +74,16 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         Err(_) => args.log.start()?,
     }
     let settings = args.config.complete(file?)?;
-    let (process, databases) = (&settings.process, Databases::of(&settings.process)?);
+    let process = &settings.process;
+    // An agent opens its next connection only after the last one has failed.
+    let (connect, connections) =
+        mpsc::channel(process.databases.len() + settings.config.sessions.max_participants);
+    let agents = Running::new(
+        Route::Local(connect),
+        process.agents.clone(),
+        settings.config.etcd.is_on(),
+    );
+    let databases = agents.plan(process.databases.clone())?;
     let _creating = first_start::prepare(&settings).await?;
     let (mut config, mut setup) = (settings.config.clone(), Setup::default());
     setup.http_services = crate::http_services::read(process.http_services())?;
@@ -99,24 +107,30 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     setup.standing_by = Some(Box::new(|| {
         print_ready(about, "standby", standby_page, BTreeMap::new())
     }));
-    // An agent opens its next connection only after the last one has failed.
-    let (connect, connections) = mpsc::channel(databases.len() + 1);
-    setup.local = (databases.len() > 0).then_some(connections);
-    let (agents, states) = databases.start(&Route::Local(connect));
-    setup.serving = Some(Box::new(move || agents.iter().for_each(Handle::wake)));
-    let tested = config.etcd.is_on().then(|| Databases::of(process));
-    let (_tests, results) = tested.transpose()?.map(test_access).unzip();
-    setup.databases = results;
-    let has_agents = setup.local.is_some();
+    let has_agents = agents.apply(databases) > 0;
+    (setup.local, setup.databases) = (Some(connections), agents.test_results());
+    let (woken, started) = (agents.clone(), agents.clone());
+    setup.serving = Some(Box::new(move || woken.wake()));
     let ready = move |about| match has_agents {
-        true => drop(tokio::spawn(async {
-            print_ready(about, "owner", page, states.settled().await)
+        true => drop(tokio::spawn(async move {
+            print_ready(about, "owner", page, started.settled().await)
         })),
         false => print_ready(about, "owner", page, BTreeMap::new()),
     };
     let stopped = stop.clone().wait();
     config.etcd.create |= process.init == Init::Always;
-    setup.retention = Some(reread_on_hangup(args.config, settings, gate)?);
+    let (changes, retention) = watch::channel(config.retention.clone());
+    setup.retention = Some(retention);
+    // They must stop with the server, and the handler of the signal stays.
+    let reloading = std::sync::Arc::downgrade(&agents);
+    on_hangup(move || {
+        if let Some(agents) = reloading.upgrade() {
+            let (retention, databases) = reload(&args.config, &settings, &gate, &agents)?;
+            changes.send_replace(retention);
+            agents.reload(databases);
+        }
+        Ok(())
+    })?;
     let (data_dir, is_on_etcd) = (config.data_dir.clone(), config.etcd.is_on());
     let server = async {
         let left = serve_with(config, listeners, setup, ready, stopped).await;
@@ -158,37 +172,19 @@ fn print_ready(
     });
 }
 
-/// Reloads the configuration on each SIGHUP, and sends the new retention to the returned receiver.
-fn reread_on_hangup(
-    source: ConfigArgs,
-    started: Settings,
-    gate: Gate,
-) -> Result<watch::Receiver<Retention>, Failure> {
-    let mut hangup = signal(SignalKind::hangup())
-        .map_err(|error| Failure::internal("SIGNAL", format!("cannot listen for signals: {error}")))?;
-    let (changes, retention) = watch::channel(started.config.retention.clone());
-    let apply = Arc::new(move || match reload(&source, &started, &gate) {
-        Ok(retention) => drop(changes.send_replace(retention)),
-        Err(failure) => tracing::error!(code = failure.code, "nothing changed: {}", failure.message),
-    });
-    tokio::spawn(async move {
-        while hangup.recv().await.is_some() {
-            // Reading the TLS files can block for a second, and transactions must go on meanwhile.
-            let apply = Arc::clone(&apply);
-            if tokio::task::spawn_blocking(move || apply()).await.is_err() {
-                return;
-            }
-        }
-    });
-    Ok(retention)
-}
-
-fn reload(source: &ConfigArgs, started: &Settings, gate: &Gate) -> Result<Retention, Failure> {
+/// Applies the TLS settings, and returns what else can change. A failure changes nothing.
+fn reload(
+    source: &ConfigArgs,
+    started: &Settings,
+    gate: &Gate,
+    agents: &Running,
+) -> Result<(Retention, Change), Failure> {
     let Settings {
         config: read,
-        process,
+        mut process,
         ..
     } = source.load()?;
+    let databases = agents.plan(process.databases.clone())?;
     let Config {
         retention,
         tls_dir,
@@ -214,12 +210,14 @@ fn reload(source: &ConfigArgs, started: &Settings, gate: &Gate) -> Result<Retent
     gate.reconfigure(&config.tls_files(), insecure)?;
     let (tls, clear_text) = (gate.has_tls(), gate.is_open());
     tracing::info!(tls, clear_text, config.tls_dir, "reloaded the TLS settings");
+    process.databases.clone_from(&started.process.databases);
     if read != config || process != started.process {
         tracing::warn!(
-            "only retention.* and the TLS settings were reloaded; the other changed keys need a restart"
+            "only retention.* and the TLS settings were reloaded, with the list of databases; the other changed keys need \
+             a restart"
         );
     }
-    Ok(config.retention)
+    Ok((config.retention, databases))
 }
 
 /// Advice for a plain directory started with `--log`, or a replica started without it.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use covenant_kit::table::Table;
 use covenant_operator::waits;
 
 use crate::args::{EndpointArgs, READ_TIMEOUT};
@@ -20,6 +21,8 @@ Exit codes:
 
 A last table appears if a branch in doubt blocks lock waits, or if an agent cannot see or cancel them. It does not
 change the exit code. `covenant waits` has the details.
+
+With more than 20 databases, the problems come first, and only -o wide and -o json list all databases.
 
 Examples:
   covenant status
@@ -61,8 +64,20 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let (lock_waits, problems) = lock_waits.map(|all| waits::status::of(all, &flags)).unzip();
     let (shown, mut tables) = view::status::with_databases(&answer, &databases, &flags);
     tables.extend(problems.flatten());
+    let mut left_out = 0;
+    if !args.output.is_for_programs() && !args.output.is_wide() {
+        for heading in ["DATABASE", "LOCK-WAIT-PROBLEM"] {
+            let shorten = |table: &mut Table| table.shorten(heading, view::database::FEW);
+            left_out += tables.iter_mut().map(shorten).sum::<usize>();
+        }
+    }
     args.output
         .one(&shown.with_object("lock_waits", lock_waits), |_| tables)?;
+    if left_out > 0 {
+        say(&format!(
+            "{left_out} more rows about databases are shown with -o wide"
+        ));
+    }
     if waiting > 0 && !args.output.is_for_programs() {
         let waits = view::counted(waiting, "lock wait");
         say(&format!(

@@ -22,7 +22,7 @@ use toml::{Table, Value};
 use crate::exit::Failure;
 use crate::output::say;
 pub(crate) use databases::{Address, VARIABLE as DATABASES_VARIABLE, addresses};
-pub(crate) use process::{AgentArgs, Agents, Page, Process, participant};
+pub(crate) use process::{AgentArgs, Agents, Page, Process, idle_check_period, participant};
 use variables::{PREFIX, is_key, meant_variable};
 
 const MAX_FILE_BYTES: usize = 1 << 20;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 
 use clap::ValueEnum;
 use covenant_agent::attestation::MAX_AGE_MS;
@@ -30,6 +31,8 @@ const KEYS: [(&str, &str); 7] = [
     ("agents", ""),
     ("databases", databases::VARIABLE),
 ];
+
+const IDLE_CHECK_PERIODS_MS: RangeInclusive<u64> = 5_000..=60_000;
 
 /// The keys that are not the coordinator's own. A text is `off` when it is not set.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -64,6 +67,7 @@ pub(crate) struct Page {
 #[serde(deny_unknown_fields, default, expecting = "the table [agents]")]
 pub(crate) struct Agents {
     pub(crate) deadlock_detection: bool,
+    pub(crate) idle_check_period_ms: u64,
     pub(crate) max_attestation_age_ms: u64,
     shared_with: Vec<String>,
 }
@@ -97,6 +101,7 @@ impl Default for Agents {
     fn default() -> Self {
         Self {
             deadlock_detection: true,
+            idle_check_period_ms: *IDLE_CHECK_PERIODS_MS.start(),
             max_attestation_age_ms: 0,
             shared_with: Vec::new(),
         }
@@ -132,13 +137,7 @@ impl Process {
         }
         self.page.listen()?;
         self.page.participants()?;
-        self.agents.shared_with()?;
-        if self.agents.max_attestation_age_ms > MAX_AGE_MS {
-            let given = self.agents.max_attestation_age_ms;
-            return Err(format!(
-                "agents.max_attestation_age_ms is {given}; give 0 to {MAX_AGE_MS}"
-            ));
-        }
+        self.agents.validate()?;
         match self.init {
             Init::Once if config.etcd.create => Err("init is \"once\", so remove etcd.create".into()),
             Init::Once if self.databases.is_empty() => Err(
@@ -177,6 +176,30 @@ pub(crate) fn participant(text: &str) -> Result<NamedUrl, String> {
 }
 
 impl Agents {
+    fn validate(&self) -> Result<(), String> {
+        for (key, given, allowed) in [
+            (
+                "idle_check_period_ms",
+                self.idle_check_period_ms,
+                IDLE_CHECK_PERIODS_MS,
+            ),
+            (
+                "max_attestation_age_ms",
+                self.max_attestation_age_ms,
+                0..=MAX_AGE_MS,
+            ),
+        ] {
+            if !allowed.contains(&given) {
+                return Err(format!(
+                    "agents.{key} is {given}; give {} to {}",
+                    allowed.start(),
+                    allowed.end()
+                ));
+            }
+        }
+        self.shared_with().map(drop)
+    }
+
     pub(crate) fn shared_with(&self) -> Result<Vec<Lineage>, String> {
         let read =
             |text: &String| lineage(text).map_err(|why| format!("agents.shared_with has {text:?}: {why}"));
@@ -190,6 +213,10 @@ pub(crate) struct AgentArgs {
     /// Do not read the databases' lock waits. A deadlock across databases then ends only by a lock timeout.
     #[arg(long)]
     no_deadlock_detection: bool,
+    /// How often a database that nobody uses is tested, from 5s, which is the default, to 60s. Its server is tested
+    /// every 5 s anyway.
+    #[arg(long, value_name = "DURATION", value_parser = idle_check_period)]
+    idle_check_period: Option<u64>,
     /// Vote without asking PostgreSQL again, if the library has prepared the branch within this time, such as 100ms.
     /// That saves a round trip, but an accident within that time is then a reported loss and not an abort. With 0,
     /// which is the default, the agents always ask.
@@ -199,6 +226,11 @@ pub(crate) struct AgentArgs {
     /// `covenant status -o json` shows it there. May be repeated.
     #[arg(long, value_name = "LINEAGE", value_parser = lineage, value_delimiter = ',')]
     shared_with: Vec<Lineage>,
+}
+
+pub(crate) fn idle_check_period(text: &str) -> Result<u64, String> {
+    let ms = u64::try_from(parse::duration(text)?.as_millis()).ok();
+    (ms.filter(|ms| IDLE_CHECK_PERIODS_MS.contains(ms))).ok_or_else(|| "give 5s to 60s".into())
 }
 
 fn attestation_age(text: &str) -> Result<u64, String> {
@@ -225,6 +257,10 @@ impl AgentArgs {
         if self.no_deadlock_detection {
             agents.deadlock_detection = false;
             set.push(("agents.deadlock_detection", "no-deadlock-detection"));
+        }
+        if let Some(ms) = self.idle_check_period {
+            agents.idle_check_period_ms = ms;
+            set.push(("agents.idle_check_period_ms", "idle-check-period"));
         }
         if let Some(ms) = self.max_attestation_age {
             agents.max_attestation_age_ms = ms;

@@ -176,6 +176,7 @@ fn a_wrong_key_of_the_process_is_explained_and_shows_no_password() {
         ("page.listen = '7480'", "page.listen"),
         ("page.participants = ['a']", "page.participants"),
         ("agents.shared_with = ['1']", "agents.shared_with"),
+        ("agents.idle_check_period_ms = 4999", "give 5000 to 60000"),
         ("agents.max_attestation_age_ms = 1001", "give 0 to 1000"),
     ] {
         let message = load(file.as_bytes(), "").unwrap_err();

@@ -6,6 +6,8 @@
 mod counts;
 mod deadlocks;
 mod figures;
+mod many;
+mod shards;
 mod sides;
 mod snapshots;
 mod stores;
@@ -26,6 +28,7 @@ use crate::servers::Servers;
 use crate::tally::Tally;
 pub use deadlocks::measure_deadlocks;
 use figures::{Level, Turn};
+pub use many::{Many, measure_many_databases};
 use sides::{Application, Side};
 pub use snapshots::measure_snapshots;
 use stores::Stores;

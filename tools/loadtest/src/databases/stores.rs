@@ -41,7 +41,12 @@ impl Stores {
         if let Some(other) = &other {
             let server = mysql::Server::make(other, &directory.path().join("mariadb"), &[&room[0]]);
             let server = server.map_err(mariadb_failed)?;
-            mariadb = Some((create(&server, accounts).await.map_err(mariadb_failed)?, server));
+            mariadb = Some((
+                create(&server, DATABASES[1], accounts)
+                    .await
+                    .map_err(mariadb_failed)?,
+                server,
+            ));
         }
         Ok(Self {
             versions: (installed.version, other.map(|other| other.version)),
@@ -124,11 +129,8 @@ impl Stores {
     }
 }
 
-async fn create(server: &mysql::Server, accounts: u32) -> mysql_async::Result<Conn> {
-    let (name, rows) = (
-        DATABASES[1],
-        Vec::from_iter((0..accounts).map(|id| format!("({id}, 0)"))),
-    );
+pub(super) async fn create(server: &mysql::Server, name: &str, accounts: u32) -> mysql_async::Result<Conn> {
+    let rows = Vec::from_iter((0..accounts).map(|id| format!("({id}, 0)")));
     let mut conn = Conn::from_url(server.url("mysql")).await?;
     let create = format!(
         "CREATE DATABASE {name}; USE {name}; CREATE TABLE accounts (id bigint PRIMARY KEY, balance bigint NOT NULL); \

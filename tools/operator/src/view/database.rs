@@ -41,6 +41,25 @@ pub fn is_resource(one: &Database) -> bool {
     one.server == RESOURCE_SERVER
 }
 
+/// Beyond so many databases, the problems come first in the status and on the page.
+pub const FEW: usize = 20;
+
+/// The databases in the order in which they are shown. Among many, those that need attention come first.
+pub fn in_order(databases: &[Database]) -> Vec<&Database> {
+    let mut all = Vec::from_iter(databases);
+    if all.len() > FEW {
+        all.sort_by_key(|one| {
+            let has_branches = one.prepared + one.foreign > 0;
+            (
+                one.problem.is_empty() && one.findings == 0,
+                one.connected,
+                !has_branches,
+            )
+        });
+    }
+    all
+}
+
 /// A database.
 pub fn database(one: &Database) -> Object {
     Object::default()

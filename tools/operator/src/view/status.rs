@@ -183,14 +183,19 @@ pub fn with_databases(
         tables.push(Table::of(MEMBERS, cluster(found).list("members"), false));
         tables.push(Table::of(ETCD, [cluster(found)], false));
     }
+    if !databases.is_empty() {
+        let rows = database::in_order(databases).into_iter().map(database::database);
+        tables.push(Table::of(database::DATABASES, rows, false));
+    }
     for (columns, key) in [
-        (database::DATABASES, "databases"),
         (CONSUMERS, "consumers"),
         (lists::SERVICES, "services"),
         (NEEDS, "needs"),
     ] {
+        let is_first = key == "needs" && databases.len() > database::FEW;
         if !shown.list(key).is_empty() {
-            tables.push(Table::of(columns, shown.list(key), false));
+            let at = if is_first { 1 } else { tables.len() };
+            tables.insert(at, Table::of(columns, shown.list(key), false));
         }
     }
     (shown, tables)

@@ -13,8 +13,8 @@ use crate::{drawing, runbook};
 
 /// The table of databases; empty if there are none.
 pub(super) fn list(databases: &[Database]) -> Section {
-    let rows = databases
-        .iter()
+    let rows = database::in_order(databases)
+        .into_iter()
         .map(|one| row("database", DATABASES, database::database(one)));
     Section::new("Databases").table(rows, "")
 }

@@ -1,18 +1,13 @@
-//! Opens the databases that a command is given, and starts their agents.
+//! Opens the databases that a command is given.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use covenant_database::{Database, Handle, Route, State};
+use covenant_database::Database;
 use covenant_rules::Name;
-use tokio::sync::watch;
 
 use crate::exit::Failure;
 use crate::settings::{Address, Agents, Process, Settings, addresses, refused};
-
-/// How long the ready line waits for the agents to join.
-const JOIN_WAIT: Duration = Duration::from_secs(10);
 
 // The third place in which a command looks for its databases.
 #[derive(clap::Args)]
@@ -24,8 +19,11 @@ pub(crate) struct FileArgs {
 }
 
 impl FileArgs {
-    /// The databases of the arguments, the variable or the file, and the file's settings for their agents.
-    pub(crate) fn databases(&self, arguments: &[String]) -> Result<(Databases, Agents), Failure> {
+    /// The addresses in the arguments, the variable or the file, and the file's settings for their agents.
+    pub(super) fn addresses(
+        &self,
+        arguments: &[String],
+    ) -> Result<(Vec<(String, Address)>, Agents), Failure> {
         let given = addresses(arguments)?;
         // clap would refuse an empty variable, even where no database is needed.
         let variable = std::env::var_os("COVENANT_CONFIG").filter(|path| !path.is_empty());
@@ -34,11 +32,29 @@ impl FileArgs {
                 let Process {
                     databases, agents, ..
                 } = Settings::of_file(path)?.process;
-                Ok((Databases::open(databases)?, agents))
+                Ok((databases.into_iter().collect(), agents))
             }
-            _ => Ok((Databases::open(given)?, Agents::default())),
+            _ => Ok((given, Agents::default())),
         }
     }
+
+    pub(crate) fn databases(&self, arguments: &[String]) -> Result<Databases, Failure> {
+        let all = self.addresses(arguments)?.0.into_iter();
+        Ok(Databases(
+            all.map(|(name, address)| address.open(&name))
+                .collect::<Result<_, _>>()?,
+        ))
+    }
+}
+
+/// Opens a database with these settings for its agent.
+pub(super) fn open(name: &str, address: &Address, agents: &Agents) -> Result<(Name, Database), Failure> {
+    let (name, database) = address.open(name)?;
+    let database = database
+        .detecting_deadlocks(agents.deadlock_detection)
+        .accepting_attestations(Duration::from_millis(agents.max_attestation_age_ms))
+        .checked_while_idle(Duration::from_millis(agents.idle_check_period_ms));
+    Ok((name, database.shared_with(agents.shared_with().map_err(refused)?)))
 }
 
 /// The databases that were named.
@@ -47,23 +63,11 @@ pub(crate) struct Databases(pub(super) Vec<(Name, Database)>);
 impl Databases {
     /// The databases of a coordinator.
     pub(crate) fn of(process: &Process) -> Result<Self, Failure> {
-        Self::open(process.databases.clone())?.with(&process.agents)
-    }
-
-    fn open(all: impl IntoIterator<Item = (String, Address)>) -> Result<Self, Failure> {
-        let opened = all.into_iter().map(|(name, address)| address.open(&name));
-        Ok(Self(opened.collect::<Result<_, _>>()?))
-    }
-
-    /// The same databases, with these settings for their agents.
-    pub(crate) fn with(self, agents: &Agents) -> Result<Self, Failure> {
-        let neighbours = agents.shared_with().map_err(refused)?;
-        let set = |(name, one): (Name, Database)| {
-            let one = one.detecting_deadlocks(agents.deadlock_detection);
-            let one = one.accepting_attestations(Duration::from_millis(agents.max_attestation_age_ms));
-            (name, one.shared_with(neighbours.clone()))
-        };
-        Ok(Self(self.0.into_iter().map(set).collect()))
+        let all = process
+            .databases
+            .iter()
+            .map(|(name, address)| open(name, address, &process.agents));
+        Ok(Self(all.collect::<Result<_, _>>()?))
     }
 
     pub(crate) fn get(&self, name: &str) -> Result<&Database, Failure> {
@@ -82,37 +86,5 @@ impl Databases {
 
     pub(crate) fn len(&self) -> usize {
         self.0.len()
-    }
-
-    /// Starts the agents. They run until the handles are dropped.
-    pub(crate) fn start(self, route: &Route) -> (Vec<Handle>, States) {
-        let start = |(name, database): (Name, Database)| {
-            let handle = Handle::start(name.clone(), database, route.clone());
-            let state = (name.to_string(), handle.state());
-            (handle, state)
-        };
-        let (handles, states) = self.0.into_iter().map(start).unzip();
-        (handles, States(states))
-    }
-}
-
-/// The states of running agents.
-pub(crate) struct States(BTreeMap<String, watch::Receiver<State>>);
-
-impl States {
-    /// Waits until each agent has joined, stands by or has failed, and says which. Then applications can begin.
-    pub(crate) async fn settled(self) -> BTreeMap<String, &'static str> {
-        let (until, mut words) = (tokio::time::Instant::now() + JOIN_WAIT, BTreeMap::new());
-        for (name, mut state) in self.0 {
-            drop(tokio::time::timeout_at(until, state.wait_for(|state| *state != State::Waiting)).await);
-            let word = match *state.borrow() {
-                State::Joined => "joined",
-                State::Standby => "standby",
-                State::Failing(_) => "failing",
-                _ => "waiting",
-            };
-            words.insert(name, word);
-        }
-        words
     }
 }

@@ -5,6 +5,7 @@ mod access;
 mod agents;
 mod query;
 pub(crate) mod quiet;
+mod running;
 
 use covenant_client::{Link, Role};
 use covenant_database::{Database, Error, Problem, Route};
@@ -16,9 +17,9 @@ use crate::logging::LogArgs;
 use crate::output::{Output, write};
 use crate::servers;
 use crate::settings::AgentArgs;
-use crate::stop::{StopArgs, unless_stopped};
-pub(crate) use access::test_access;
+use crate::stop::{StopArgs, on_hangup, unless_stopped};
 pub(crate) use agents::{Databases, FileArgs};
+pub(crate) use running::{Change, Running};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
@@ -37,7 +38,8 @@ databases' credentials. With TLS, it needs the role participant under each datab
 
 When it is ready, it prints one line on stdout: {\"ready\":true,\"databases\":{\"orders\":\"joined\"}}. If the
 coordinator or a database is down, it keeps trying. A second process for the same name stands by, and takes over
-when the first stops. SIGTERM and SIGINT stop it.
+when the first stops. SIGTERM and SIGINT stop it. On SIGHUP it adds and removes the databases that were added
+to its --config file or removed from it.
 
 Exit codes:
   0   stopped
@@ -97,10 +99,9 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
 
 async fn run_agents(args: RunArgs) -> Result<Exit, Failure> {
     args.log.start()?;
-    let (databases, mut agents) = args.file.databases(&args.databases)?;
+    let (addresses, mut agents) = args.file.addresses(&args.databases)?;
     args.agents.apply(&mut agents);
-    let databases = databases.with(&agents)?;
-    if databases.len() == 0 {
+    if addresses.is_empty() {
         let why = "no database is named; give NAME=URL, such as orders=postgres://USER@HOST/DATABASE";
         return Err(Failure::usage("DATABASE_URL", why));
     }
@@ -108,9 +109,20 @@ async fn run_agents(args: RunArgs) -> Result<Exit, Failure> {
         covenant_client::Error::Refused(_) => error.into(),
         _ => Failure::usage("COORDINATOR", format!("--coordinator: {error}")),
     })?;
-    let stop = args.stop.start()?;
-    let (_agents, states) = databases.start(&Route::Remote(link.expecting(Role::Coordinator).into()));
-    if let Some(databases) = unless_stopped(stop.clone(), states.settled()).await {
+    let running = Running::new(
+        Route::Remote(link.expecting(Role::Coordinator).into()),
+        agents,
+        false,
+    );
+    let (change, stop) = (running.plan(addresses.into_iter().collect())?, args.stop.start()?);
+    running.apply(change);
+    let reloading = running.clone();
+    on_hangup(move || {
+        let (addresses, _) = args.file.addresses(&args.databases)?;
+        reloading.reload(reloading.plan(addresses.into_iter().collect())?);
+        Ok(())
+    })?;
+    if let Some(databases) = unless_stopped(stop.clone(), running.settled()).await {
         servers::print_ready(json!({ "databases": databases }))?;
     }
     stop.wait().await;

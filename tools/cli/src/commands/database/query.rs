@@ -74,7 +74,7 @@ struct Answer {
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let (databases, mut readers, mut queries) =
-        (args.file.databases(&args.databases)?.0, Vec::new(), Vec::new());
+        (args.file.databases(&args.databases)?, Vec::new(), Vec::new());
     for argument in &args.queries {
         let (name, sql) = read_query(argument)?;
         readers.push(Reader::connect(name, databases.get(name)?));

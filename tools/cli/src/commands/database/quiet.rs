@@ -97,7 +97,7 @@ struct Row<'a> {
 }
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
-    let databases = args.file.databases(&args.databases)?.0;
+    let databases = args.file.databases(&args.databases)?;
     let mut names = Vec::from_iter(args.names.iter().map(String::as_str));
     if names.is_empty() {
         names.extend(databases.iter().map(|(name, _)| name));

@@ -124,7 +124,7 @@ pub(crate) async fn restore(
     let databases;
     let (into, mut targets, mut recovered) = (data_dir.filter(|_| !dry_run), Vec::new(), Vec::new());
     if data_dir.is_some() || args.is_given() {
-        databases = args.file.databases(&args.databases)?.0;
+        databases = args.file.databases(&args.databases)?;
         let checked = args
             .check_targets((from, backup.header.taken_unix_ms), &manifest, &databases)
             .await;

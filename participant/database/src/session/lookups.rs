@@ -1,48 +1,58 @@
 //! Looks up proofs and keys for an operator, and corrects the keys of losses that an operator settles.
 //!
-//! It uses a connection of its own, because finding a key by its transaction reads the whole table.
+//! A busy agent uses a connection of its own for that, because finding a key by its transaction reads the whole table.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use covenant_agent::xa::{self, XaId};
 use covenant_proto::v1::{DatabaseEvidence, TakeLookupResponse, UsedKey};
-use covenant_rules::Incarnation;
+use tokio::time::{Instant, sleep_until};
 
+use super::work::Work;
+use crate::Error;
 use crate::connection::Connection;
-use crate::coordinator::Coordinator;
 use crate::tables::Tables;
-use crate::{Database, Error};
 
-/// How often the agent asks the coordinator for a lookup.
+/// The shortest time between two questions that bring no lookup. An older coordinator answers them at once.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// Answers lookups until it is dropped. `own` is the session's incarnation.
-pub(crate) async fn run(
-    database: Arc<Database>,
-    coordinator: Arc<Coordinator>,
-    tables: Tables,
-    own: Incarnation,
-) {
-    loop {
-        // The session notices and logs a coordinator that does not answer.
-        let Ok(Some(lookup)) = coordinator.take_lookup().await else {
-            tokio::time::sleep(PERIOD).await;
-            continue;
-        };
-        let answer = async {
-            let mut connection = database.connect().await?;
-            // After a failover, the address may lead to a server that the coordinator has not admitted.
-            tables.own_start(&mut connection, own).await?;
-            correct_keys(&mut connection, &lookup).await?;
-            look(&mut connection, tables, &lookup.xa_ids).await
-        };
-        let evidence = answer.await.unwrap_or_else(|error| DatabaseEvidence {
-            problem: error.to_string(),
-            ..DatabaseEvidence::default()
-        });
-        if let Err(error) = coordinator.answer_lookup(lookup.number, evidence).await {
-            tracing::debug!("the answer to a lookup is lost: {error}");
+impl Work<'_> {
+    /// Answers lookups until the session must end.
+    pub(super) async fn serve_lookups(&self) -> Error {
+        loop {
+            let asked = Instant::now();
+            // The session notices and logs a coordinator that does not answer.
+            let Ok(Some(lookup)) = self.coordinator.take_lookup().await else {
+                sleep_until(asked + PERIOD).await;
+                continue;
+            };
+            let answer = async |connection: &mut Connection| {
+                // After a failover, the address may lead to a server that the coordinator has not admitted.
+                (self
+                    .tables
+                    .own_start(connection, self.progress.stored().incarnation))
+                .await?;
+                correct_keys(connection, &lookup).await?;
+                look(connection, self.tables, &lookup.xa_ids).await
+            };
+            let is_idle = self.activity.is_idle();
+            let found = match is_idle {
+                true => self.pool.with(answer).await,
+                false => async { answer(&mut self.database.connect().await?).await }.await,
+            };
+            let (evidence, error) = match found {
+                Ok(evidence) => (evidence, None),
+                Err(error) => {
+                    let (problem, empty) = (error.to_string(), DatabaseEvidence::default());
+                    (DatabaseEvidence { problem, ..empty }, Some(error))
+                }
+            };
+            if let Err(error) = self.coordinator.answer_lookup(lookup.number, evidence).await {
+                tracing::debug!("the answer to a lookup is lost: {error}");
+            }
+            if let Some(error) = error.filter(|error| is_idle && !matches!(error, Error::Statement(_))) {
+                return error;
+            }
         }
     }
 }

@@ -1,0 +1,85 @@
+//! Tests a database for a coordinator in a cluster, so that everybody knows before a takeover what that one lacks (H10).
+
+use std::time::Duration;
+
+use covenant_rules::Lineage;
+use tokio::time::{Instant, sleep};
+
+use crate::neighbours::{Neighbours, Purpose, TEST_PERIOD, Turn};
+use crate::{Database, Error, tables};
+
+/// The pause while a database fails, or has no tables of an agent yet.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+impl Database {
+    /// Logs in and checks the database as its agent would before a session, and changes nothing. Returns the database's
+    /// identity, unless it has no tables of an agent.
+    ///
+    /// # Errors
+    /// Why an agent could not work.
+    pub async fn test(&self) -> Result<Option<Lineage>, Error> {
+        let Some(mut connection) = self.open(None).await? else {
+            return Ok(None);
+        };
+        connection.check_may_write().await?;
+        Ok(Some(tables::describe(&mut connection).await?.1))
+    }
+}
+
+/// Repeats [`Database::test`], and takes turns with the other databases at the same address.
+pub struct Tester {
+    database: Database,
+    neighbours: Neighbours,
+    /// When the next test is due, if the last one found the database's identity.
+    due: Option<Instant>,
+    /// A test that must be repeated keeps its turn during the pause, so that many such databases do not flood a server.
+    retrying: Option<Turn>,
+    has_passed: bool,
+}
+
+impl Tester {
+    /// It does not connect yet.
+    #[must_use]
+    pub fn new(database: Database) -> Self {
+        Self {
+            neighbours: Neighbours::of(&database, Purpose::Standby),
+            database,
+            due: None,
+            retrying: None,
+            has_passed: false,
+        }
+    }
+
+    /// Waits until a test is due, and runs it. The first is due at once.
+    ///
+    /// # Errors
+    /// As [`Database::test`].
+    pub async fn next(&mut self) -> Result<Option<Lineage>, Error> {
+        if let Some(_turn) = self.retrying.take() {
+            sleep(RETRY_PAUSE).await;
+        }
+        // The server is tested in every period, whichever database's turn it is.
+        while let Some(due) = self.due {
+            sleep(TEST_PERIOD.min(due.saturating_duration_since(Instant::now()))).await;
+            self.due = (Instant::now() < due && self.neighbours.is_server_tested()).then_some(due);
+        }
+        let turn = self.neighbours.turn(None).await;
+        let result = self.database.test().await;
+        if let Ok(Some(_)) = result {
+            self.neighbours.note_tested();
+            let period = self.database.idle_period;
+            let is_first = !std::mem::replace(&mut self.has_passed, true);
+            self.due = Some(
+                Instant::now()
+                    + if is_first {
+                        self.neighbours.spread(period)
+                    } else {
+                        period
+                    },
+            );
+        } else {
+            self.retrying = Some(turn);
+        }
+        result
+    }
+}

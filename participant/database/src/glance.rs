@@ -1,0 +1,129 @@
+//! Asks a server, on one connection, which of all its databases have prepared transactions or lock waits.
+//!
+//! The answer only wakes agents, and each then looks for itself. So it may name too many, and never too few.
+
+use std::collections::{BTreeSet, HashSet};
+use std::time::Duration;
+
+use covenant_agent::xa::Tag;
+use covenant_rules::Lineage;
+use tokio::time::Instant;
+
+use crate::connection::{Connection, in_time};
+use crate::prepared::Prepared;
+use crate::{Database, Error, mysql};
+
+/// The pause between two glances. A first deadlock is still broken within a second: MySQL and MariaDB round this up to
+/// two slots of 150 ms, and need three more if the blocker is a prepared branch.
+const PAUSE: Duration = Duration::from_millis(280);
+
+/// One glance in so many also lists the prepared transactions, so that this happens as often as a sweep.
+const GLANCES_PER_LIST: u32 = 3;
+
+/// Stands for every database, because MySQL and MariaDB do not say in which one a transaction was prepared.
+const ANYWHERE: &str = "";
+
+#[derive(Default, PartialEq)]
+pub(crate) struct Glance {
+    /// The agents that have a prepared branch.
+    pub(crate) tags: BTreeSet<Tag>,
+    /// The databases in which a transaction of another program or another log stays prepared.
+    foreign: HashSet<String>,
+    /// The databases in which a statement waits for a lock.
+    pub(crate) waiting: HashSet<String>,
+}
+
+impl Glance {
+    /// Whether a sweep of this agent would find something.
+    pub(crate) fn has_prepared(&self, tag: Tag, database: &str) -> bool {
+        self.tags.contains(&tag) || self.foreign.contains(database) || self.foreign.contains(ANYWHERE)
+    }
+}
+
+/// What a lookout remembers between two glances.
+pub(crate) struct Glances {
+    log: Lineage,
+    with_waits: bool,
+    of_mysql: Option<mysql::Waits>,
+    has_begun: bool,
+    count: u32,
+    /// The foreign transactions of the last list.
+    listed: HashSet<String>,
+}
+
+impl Glances {
+    pub(crate) async fn start(
+        connection: &mut Connection,
+        database: &Database,
+        log: Lineage,
+        with_waits: bool,
+    ) -> Result<Self, Error> {
+        let of_mysql = match (connection, database.mysql()) {
+            (Connection::MySql(link), Some(address)) if with_waits => {
+                Some(in_time(mysql::Waits::start(link, address)).await?)
+            }
+            _ => None,
+        };
+        Ok(Self {
+            log,
+            with_waits,
+            of_mysql,
+            has_begun: false,
+            count: 0,
+            listed: HashSet::new(),
+        })
+    }
+
+    pub(crate) fn next(&self) -> Instant {
+        // The first comes at once, so that the post soon passes all connections that a restart has broken.
+        let wanted = Instant::now() + PAUSE * u32::from(self.has_begun);
+        self.of_mysql
+            .as_ref()
+            .map_or(wanted, |waits| waits.next_look(wanted))
+    }
+
+    pub(crate) async fn take(&mut self, connection: &mut Connection) -> Result<Glance, Error> {
+        let mut glance = Glance::default();
+        // The waits come first, because MySQL shows them only at the beginning of a slot.
+        glance
+            .waiting
+            .extend(match (&mut *connection, &mut self.of_mysql) {
+                (Connection::Postgres(open), _) if self.with_waits => {
+                    in_time(open.databases_with_waits()).await?
+                }
+                (Connection::MySql(link), Some(waits)) => in_time(waits.schemas(link)).await?,
+                _ => Vec::new(),
+            });
+        if self.count == 0 {
+            self.list(connection, &mut glance).await?;
+        }
+        (self.has_begun, self.count) = (true, (self.count + 1) % GLANCES_PER_LIST);
+        Ok(glance)
+    }
+
+    async fn list(&mut self, connection: &mut Connection, glance: &mut Glance) -> Result<(), Error> {
+        let all = match connection {
+            Connection::Postgres(open) => in_time(open.prepared_anywhere()).await?,
+            Connection::MySql(_) => {
+                let all = connection.all_prepared().await?.into_iter();
+                all.map(|one| (ANYWHERE.to_owned(), one)).collect()
+            }
+        };
+        let before = std::mem::take(&mut self.listed);
+        for (database, prepared) in all {
+            let foreign = match prepared {
+                Prepared::Other(id) => Some(id),
+                Prepared::Branch(id) => {
+                    glance.tags.insert(id.tag);
+                    (id.branch.log != self.log).then(|| id.to_string())
+                }
+            };
+            // Most are finished within milliseconds.
+            if foreign.as_ref().is_some_and(|id| before.contains(id)) {
+                glance.foreign.insert(database);
+            }
+            self.listed.extend(foreign);
+        }
+        Ok(())
+    }
+}

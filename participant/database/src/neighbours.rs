@@ -1,0 +1,252 @@
+//! Holds what the agents of one process share if their databases have the same address: turns to log in, the times of
+//! their last tests, the rights of their logins, and the lookouts.
+//!
+//! Nothing here decides a branch. It only says when an agent has to ask its own database.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::Hash;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use covenant_agent::xa::Tag;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::glance::Glance;
+use crate::{Database, Problem};
+
+/// How many agents log in at one address at a time, and as many again that are in a hurry. With no more databases than
+/// this, none ever waits.
+const TURNS: usize = 8;
+
+/// A turn ends after this time, so that databases which hang do not keep out those that are ready.
+const MAX_TURN: Duration = Duration::from_secs(1);
+
+/// The pause between two tests of a server, and of each login.
+pub(crate) const TEST_PERIOD: Duration = Duration::from_secs(5);
+
+/// An agent and a standby's test do not wait for each other.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Purpose {
+    Agent,
+    Standby,
+}
+
+static SERVERS: LazyLock<Shared<(Purpose, String), Server>> = LazyLock::new(Shared::default);
+
+/// Values that last for as long as somebody uses them.
+struct Shared<K, V>(Mutex<HashMap<K, Weak<V>>>);
+
+impl<K, V> Default for Shared<K, V> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<K: Hash + Eq, V: Default> Shared<K, V> {
+    fn get(&self, key: K) -> Arc<V> {
+        let mut all = lock(&self.0);
+        all.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            if all.len() == all.capacity() {
+                all.retain(|_, one| one.strong_count() > 0);
+            }
+            let new = Arc::default();
+            all.insert(key, Arc::downgrade(&new));
+            new
+        })
+    }
+}
+
+struct Server {
+    usual: Arc<Semaphore>,
+    hurried: Arc<Semaphore>,
+    /// The agents that wait for a turn.
+    waiting: Mutex<BTreeMap<Tag, Weak<Notify>>>,
+    tested: Mutex<Option<Instant>>,
+    logins: Shared<u64, Login>,
+    lookouts: Shared<View, Lookout>,
+}
+
+impl Default for Server {
+    fn default() -> Self {
+        Self {
+            usual: Semaphore::new(TURNS).into(),
+            hurried: Semaphore::new(TURNS).into(),
+            waiting: Mutex::default(),
+            tested: Mutex::default(),
+            logins: Shared::default(),
+            lookouts: Shared::default(),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Login {
+    tested: Mutex<Option<Instant>>,
+    /// The rights on lock waits that it lacks, once they are known.
+    pub(crate) lacking: watch::Sender<Option<Vec<Problem>>>,
+    /// When an idle agent last began to read them.
+    rights_read: Mutex<Option<Instant>>,
+}
+
+/// The running server, and whether its lock waits are asked for. Agents with the same view would get the same answers.
+pub(crate) type View = (Vec<Vec<String>>, bool);
+
+/// One of the idle agents with a view looks at the server for all of them.
+#[derive(Default)]
+pub(crate) struct Lookout {
+    pub(crate) post: tokio::sync::Mutex<()>,
+    /// It changes only when a glance has found something.
+    pub(crate) found: watch::Sender<Glance>,
+}
+
+/// The right to log in. It ends when it is dropped.
+pub(crate) struct Turn {
+    _holder: JoinSet<()>,
+}
+
+/// One database's part in all this. It must not be cloned, because the references count the databases.
+pub(crate) struct Neighbours {
+    server: Arc<Server>,
+    pub(crate) login: Arc<Login>,
+}
+
+impl Neighbours {
+    pub(crate) fn of(database: &Database, purpose: Purpose) -> Self {
+        let server = SERVERS.get((purpose, database.address()));
+        let login = server.logins.get(database.login);
+        Self { server, login }
+    }
+
+    /// Whether there are so many that they must not all do the same at once.
+    pub(crate) fn are_many(&self) -> bool {
+        Arc::strong_count(&self.server) > TURNS
+    }
+
+    /// `period`, or a random part of it among many.
+    pub(crate) fn spread(&self, period: Duration) -> Duration {
+        let chance = getrandom::u32().ok().filter(|_| self.are_many());
+        period.mul_f64(chance.map_or(1.0, |chance| f64::from(chance) / f64::from(u32::MAX)))
+    }
+
+    /// Waits for a turn. [`Neighbours::hurry`] with this tag shortens the wait.
+    pub(crate) async fn turn(&self, tag: Option<Tag>) -> Turn {
+        let (server, hurry) = (&self.server, Arc::new(Notify::new()));
+        lock(&server.waiting).extend(tag.map(|tag| (tag, Arc::downgrade(&hurry))));
+        let hurried = async {
+            hurry.notified().await;
+            server.hurried.clone().acquire_owned().await
+        };
+        let permit = tokio::select! {
+            permit = server.usual.clone().acquire_owned() => permit,
+            permit = hurried => permit,
+        };
+        tag.map(|tag| lock(&server.waiting).remove(&tag));
+        let hold = async move {
+            sleep(MAX_TURN).await;
+            drop(permit);
+        };
+        Turn {
+            _holder: JoinSet::from_iter([hold]),
+        }
+    }
+
+    /// Lets these agents join before the others, because a transaction waits for them.
+    pub(crate) fn hurry<'a>(&self, tags: impl IntoIterator<Item = &'a Tag>) {
+        let waiting = lock(&self.server.waiting);
+        for hurry in tags.into_iter().filter_map(|tag| waiting.get(tag)?.upgrade()) {
+            hurry.notify_one();
+        }
+    }
+
+    pub(crate) fn lookout(&self, view: View) -> Arc<Lookout> {
+        self.server.lookouts.get(view)
+    }
+
+    /// Notes that a test on a new connection has passed.
+    pub(crate) fn note_tested(&self) {
+        for tested in [&self.server.tested, &self.login.tested] {
+            *lock(tested) = Some(Instant::now());
+        }
+    }
+
+    pub(crate) fn is_server_tested(&self) -> bool {
+        is_recent(&self.server.tested)
+    }
+
+    pub(crate) fn is_login_tested(&self) -> bool {
+        is_recent(&self.login.tested)
+    }
+}
+
+impl Login {
+    /// Whether the caller should read the rights now, because nobody else has just done so.
+    pub(crate) fn claim_reading(&self, period: Duration) -> bool {
+        let mut read = lock(&self.rights_read);
+        let is_due = read.is_none_or(|at| at.elapsed() >= period);
+        *read = is_due.then(Instant::now).or(*read);
+        is_due
+    }
+
+    pub(crate) fn note_lacking(&self, lacking: &[Problem]) {
+        let replace =
+            |known: &mut Option<Vec<_>>| known.replace(lacking.to_vec()).is_none_or(|old| old != lacking);
+        self.lacking.send_if_modified(replace);
+    }
+}
+
+fn is_recent(tested: &Mutex<Option<Instant>>) -> bool {
+    lock(tested).is_some_and(|at| at.elapsed() < TEST_PERIOD)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn of(url: &str) -> Neighbours {
+        Neighbours::of(&Database::new(url).unwrap(), Purpose::Agent)
+    }
+
+    #[test]
+    fn a_test_counts_for_the_same_address_and_for_the_same_login() {
+        for scheme in ["postgres", "mysql"] {
+            let at = |rest: &str| of(&format!("{scheme}://{rest}"));
+            let tested = at("shop:a@one/shop");
+            tested.note_tested();
+            for (rest, expected) in [
+                ("shop:a@one/other", (true, true)),
+                ("shop:b@one/shop", (true, false)),
+                ("other:a@one/shop", (true, false)),
+                ("shop:a@one:1/shop", (false, false)),
+                ("shop:a@two/shop", (false, false)),
+            ] {
+                let other = at(rest);
+                assert_eq!(
+                    (other.is_server_tested(), other.is_login_tested()),
+                    expected,
+                    "{rest}"
+                );
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_agent_in_a_hurry_passes_the_others_and_no_turn_lasts() {
+        let (all, mut held) = (of("postgres://u@busy/d"), Vec::new());
+        for _ in 0..TURNS {
+            held.push(all.turn(None).now_or_never().unwrap());
+        }
+        let (began, tags) = (Instant::now(), ["usual", "awaited"].map(Tag::of));
+        let wait = async |tag| drop(all.turn(Some(tag)).await);
+        let [usual, awaited] = tags.map(|tag| wait(tag).map(|()| began.elapsed()));
+        let (usual, awaited, ()) = tokio::join!(biased; usual, awaited, async { all.hurry(&tags[1..]) });
+        assert_eq!((usual, awaited), (MAX_TURN, Duration::ZERO));
+    }
+}

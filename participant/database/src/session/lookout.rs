@@ -1,0 +1,135 @@
+//! Wakes an idle agent when its server shows a prepared transaction or a lock wait in its database (A27).
+//!
+//! One of the idle agents of a server has the post of the lookout, and asks for all of them on its own connection.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::MutexGuard;
+use tokio::time::{sleep_until, timeout};
+
+use super::work::Work;
+use crate::connection::Connection;
+use crate::glance::{Glance, Glances};
+use crate::neighbours::Lookout;
+use crate::{Error, Problem};
+
+/// When a glance has taken this long, the next agent takes the post, because only this connection may be broken.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+impl Work<'_> {
+    /// Runs until the session must end.
+    pub(super) async fn look_out(&self) -> Error {
+        loop {
+            let (lookout, with_waits) = self.lookout().await;
+            let listen = async {
+                tokio::select! {
+                    () = self.until_left(with_waits) => Ok(()),
+                    never = self.listen(&lookout) => match never {},
+                }
+            };
+            match tokio::try_join!(listen, self.take_turns(&lookout, with_waits)) {
+                Ok(_) => {}
+                // It then watches its own database, and reports what it cannot see there.
+                Err(Error::Statement(_)) => self.activity.note(),
+                Err(error) => return error,
+            }
+        }
+    }
+
+    /// Waits until the agent is idle.
+    async fn lookout(&self) -> (Arc<Lookout>, bool) {
+        self.activity.until_idle().await;
+        let with_waits = self.asks_for_waits(self.neighbours.login.lacking.borrow().as_deref());
+        (
+            self.neighbours.lookout((self.instance.clone(), with_waits)),
+            with_waits,
+        )
+    }
+
+    /// PostgreSQL shows every login where somebody waits. The others show that only with a right.
+    fn asks_for_waits(&self, lacking: Option<&[Problem]>) -> bool {
+        let sees = lacking.is_some_and(|all| all.iter().all(|one| one.code != Problem::LOCK_WAITS));
+        self.database.reports_waits && (sees || self.database.mysql().is_none())
+    }
+
+    /// Waits until the agent is busy, or needs another lookout.
+    async fn until_left(&self, with_waits: bool) {
+        let mut lacking = self.neighbours.login.lacking.subscribe();
+        tokio::select! {
+            () = self.activity.until_busy() => {}
+            _ = lacking.wait_for(|now| self.asks_for_waits(now.as_deref()) != with_waits) => {}
+        }
+    }
+
+    async fn listen(&self, lookout: &Lookout) -> Infallible {
+        let mut found = lookout.found.subscribe();
+        loop {
+            found.changed().await.expect("the lookout has the sender");
+            let glance = found.borrow_and_update();
+            if glance.waiting.contains(&self.place) {
+                self.activity.note();
+            }
+            if glance.has_prepared(self.tables.tag, &self.place) {
+                self.stirred.notify_one();
+            }
+        }
+    }
+
+    /// It ends only between two statements, because a future that is dropped loses its connection.
+    async fn take_turns(&self, lookout: &Lookout, with_waits: bool) -> Result<(), Error> {
+        let mut left = pin!(self.until_left(with_waits));
+        loop {
+            let mut post = tokio::select! {
+                biased;
+                () = &mut left => return Ok(()),
+                post = lookout.post.lock() => Some(post),
+            };
+            let mut glances = patiently(&mut post, self.begin(with_waits)).await?;
+            while post.is_some() {
+                tokio::select! {
+                    biased;
+                    () = &mut left => return Ok(()),
+                    () = sleep_until(glances.next()) => {}
+                }
+                let take = self.pool.with(async |connection| glances.take(connection).await);
+                let glance = patiently(&mut post, take).await?;
+                if glance != Glance::default() {
+                    self.neighbours.hurry(&glance.tags);
+                    lookout.found.send_replace(glance);
+                }
+            }
+        }
+    }
+
+    async fn begin(&self, with_waits: bool) -> Result<Glances, Error> {
+        let begin = async |connection: &mut Connection| {
+            let glances = Glances::start(connection, self.database, self.tables.log, with_waits).await?;
+            // In MySQL and MariaDB a connection keeps the global rights that it began with, and the others rely on these.
+            if with_waits && self.database.mysql().is_some() {
+                match self.further_connection().await {
+                    Ok(mut new) => {
+                        self.neighbours.login.note_lacking(&new.rights_on_waits().await?);
+                        *connection = new;
+                    }
+                    Err(error) if error.is_another_database() => return Err(error),
+                    Err(_) => {}
+                }
+            }
+            Ok(glances)
+        };
+        self.pool.with(begin).await
+    }
+}
+
+/// Leaves the post if the work is slow.
+async fn patiently<T>(post: &mut Option<MutexGuard<'_, ()>>, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    if let Ok(done) = timeout(PATIENCE, &mut work).await {
+        return done;
+    }
+    *post = None;
+    work.await
+}
