@@ -76,7 +76,7 @@ type Rpc<T> = Result<tonic::Response<T>, tonic::Status>;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most requests of one connection at a time.
-const MAX_CONCURRENT_STREAMS: u32 = 8_192;
+const MAX_CONCURRENT_STREAMS: u32 = 16_384;
 
 /// The maximum size of a caller's request. It fits 128 branches with the longest operation, so that a request beyond
 /// `MAX_EXECUTE_BYTES` gets a refusal with that name. A larger request gets only a transport error.

@@ -5,11 +5,14 @@ use std::time::Duration;
 use covenant_rules::Lineage;
 use tokio::time::{Instant, sleep};
 
-use crate::neighbours::{Neighbours, Purpose, TEST_PERIOD, Turn};
+use crate::neighbours::{Instance, Neighbours, Purpose, TEST_PERIOD, Turn};
 use crate::{Database, Error, tables};
 
 /// The pause while a database fails, or has no tables of an agent yet.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// It keeps no connection, so every test reaches whichever server has the address now.
+const ANY: Instance = Instance::new();
 
 impl Database {
     /// Logs in and checks the database as its agent would before a session, and changes nothing. Returns the database's
@@ -61,12 +64,12 @@ impl Tester {
         // The server is tested in every period, whichever database's turn it is.
         while let Some(due) = self.due {
             sleep(TEST_PERIOD.min(due.saturating_duration_since(Instant::now()))).await;
-            self.due = (Instant::now() < due && self.neighbours.is_server_tested()).then_some(due);
+            self.due = (Instant::now() < due && self.neighbours.is_server_tested(&ANY)).then_some(due);
         }
         let turn = self.neighbours.turn(None).await;
         let result = self.database.test().await;
         if let Ok(Some(_)) = result {
-            self.neighbours.note_tested();
+            self.neighbours.note_tested(&ANY);
             let period = self.database.idle_period;
             let is_first = !std::mem::replace(&mut self.has_passed, true);
             self.due = Some(

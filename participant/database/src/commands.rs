@@ -3,6 +3,7 @@
 //! This stream is separate from the session, so that operators also learn why an agent has no session.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use covenant_agent::xa::XaId;
 use covenant_proto::v1::{AgentReport, AttendRequest, BranchCommandResult, BranchResolution};
@@ -18,6 +19,9 @@ pub(crate) const MAX_WAITING_COMMANDS: usize = 4_096;
 
 /// The most frames that wait to be sent.
 const MAX_UNSENT_FRAMES: usize = 64;
+
+/// The longest pause before a broken stream is opened again. An idle agent may have no new report for a minute.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) enum Command {
     /// The holder of the branch's receipt has dropped it (A11).
@@ -45,18 +49,20 @@ impl Reply {
     }
 }
 
-/// Keeps the stream open while there is a report. Each new report is also the moment to reconnect.
+/// Keeps the stream open while there is a report.
 pub(crate) async fn run(
     coordinator: Arc<Coordinator>,
     mut reports: watch::Receiver<Option<AgentReport>>,
     commands: mpsc::Sender<Command>,
     released: Released,
 ) {
-    while reports.changed().await.is_ok() {
+    let mut pause = Duration::MAX;
+    while !matches!(tokio::time::timeout(pause, reports.changed()).await, Ok(Err(_))) {
+        pause = RETRY_PAUSE;
         match guarded(exchange(&coordinator, &mut reports, &commands, &released)).await {
             Err(error @ Error::Panicked(_)) => tracing::error!(code = "DATABASE_UNAVAILABLE", "{error}"),
             Err(error) => tracing::debug!("reports are interrupted: {error}"),
-            Ok(()) => {}
+            Ok(()) => pause = Duration::MAX,
         }
     }
 }

@@ -34,6 +34,9 @@ use crate::Error;
 /// How long a call may take. For a stream, this is the time until it opens.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a call over the network waits for a lookup. That is below the timeouts that proxies have by default.
+const REMOTE_WAIT_MS: u64 = 12_000;
+
 /// The lease if the coordinator names none.
 const DEFAULT_LEASE_MS: u64 = 5_000;
 
@@ -333,8 +336,13 @@ impl Coordinator {
     pub(crate) async fn take_lookup(&self) -> Result<Option<v1::TakeLookupResponse>, Error> {
         let (mut service, database) = (self.inventory(), self.name.to_string());
         let mut request = self.request(v1::TakeLookupRequest { database });
-        request.metadata_mut().insert(xa::WAIT_HEADER, 1.into());
-        let limit = CALL_TIMEOUT + Duration::from_millis(xa::LOOKUP_WAIT_MS);
+        let wait_ms = if self.is_local() {
+            xa::MAX_WAIT_MS
+        } else {
+            REMOTE_WAIT_MS
+        };
+        request.metadata_mut().insert(xa::WAIT_HEADER, wait_ms.into());
+        let limit = CALL_TIMEOUT + Duration::from_millis(wait_ms);
         let lookup = self
             .call_within(limit, if_known(service.take_lookup(request)))
             .await?;

@@ -82,23 +82,27 @@ impl Glances {
             .map_or(wanted, |waits| waits.next_look(wanted))
     }
 
-    pub(crate) async fn take(&mut self, connection: &mut Connection) -> Result<Glance, Error> {
-        let mut glance = Glance::default();
+    /// Also returns the error if the server has refused to show the waits.
+    pub(crate) async fn take(
+        &mut self,
+        connection: &mut Connection,
+    ) -> Result<(Glance, Option<Error>), Error> {
+        let (mut glance, mut refusal) = (Glance::default(), None);
         // The waits come first, because MySQL shows them only at the beginning of a slot.
-        glance
-            .waiting
-            .extend(match (&mut *connection, &mut self.of_mysql) {
-                (Connection::Postgres(open), _) if self.with_waits => {
-                    in_time(open.databases_with_waits()).await?
-                }
-                (Connection::MySql(link), Some(waits)) => in_time(waits.schemas(link)).await?,
-                _ => Vec::new(),
-            });
+        let waiting = match (&mut *connection, &mut self.of_mysql) {
+            (Connection::Postgres(open), _) if self.with_waits => in_time(open.databases_with_waits()).await,
+            (Connection::MySql(link), Some(waits)) => in_time(waits.schemas(link)).await,
+            _ => Ok(Vec::new()),
+        };
+        match waiting {
+            Err(error @ Error::Statement(_)) => refusal = Some(error),
+            waiting => glance.waiting.extend(waiting?),
+        }
         if self.count == 0 {
             self.list(connection, &mut glance).await?;
         }
         (self.has_begun, self.count) = (true, (self.count + 1) % GLANCES_PER_LIST);
-        Ok(glance)
+        Ok((glance, refusal))
     }
 
     async fn list(&mut self, connection: &mut Connection, glance: &mut Glance) -> Result<(), Error> {

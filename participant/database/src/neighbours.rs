@@ -63,7 +63,8 @@ struct Server {
     hurried: Arc<Semaphore>,
     /// The agents that wait for a turn.
     waiting: Mutex<BTreeMap<Tag, Weak<Notify>>>,
-    tested: Mutex<Option<Instant>>,
+    /// When a test on a new connection last passed, by running server and login, and with `None` for any login.
+    tested: Mutex<HashMap<(Instance, Option<u64>), Instant>>,
     logins: Shared<u64, Login>,
     lookouts: Shared<View, Lookout>,
 }
@@ -83,15 +84,17 @@ impl Default for Server {
 
 #[derive(Default)]
 pub(crate) struct Login {
-    tested: Mutex<Option<Instant>>,
     /// The rights on lock waits that it lacks, once they are known.
     pub(crate) lacking: watch::Sender<Option<Vec<Problem>>>,
     /// When an idle agent last began to read them.
     rights_read: Mutex<Option<Instant>>,
 }
 
+/// Names a running server. Several may be behind one address, at once or after a failover.
+pub(crate) type Instance = Vec<Vec<String>>;
+
 /// The running server, and whether its lock waits are asked for. Agents with the same view would get the same answers.
-pub(crate) type View = (Vec<Vec<String>>, bool);
+pub(crate) type View = (Instance, bool);
 
 /// One of the idle agents with a view looks at the server for all of them.
 #[derive(Default)]
@@ -110,13 +113,18 @@ pub(crate) struct Turn {
 pub(crate) struct Neighbours {
     server: Arc<Server>,
     pub(crate) login: Arc<Login>,
+    login_key: u64,
 }
 
 impl Neighbours {
     pub(crate) fn of(database: &Database, purpose: Purpose) -> Self {
         let server = SERVERS.get((purpose, database.address()));
         let login = server.logins.get(database.login);
-        Self { server, login }
+        Self {
+            server,
+            login,
+            login_key: database.login,
+        }
     }
 
     /// Whether there are so many that they must not all do the same at once.
@@ -165,18 +173,25 @@ impl Neighbours {
     }
 
     /// Notes that a test on a new connection has passed.
-    pub(crate) fn note_tested(&self) {
-        for tested in [&self.server.tested, &self.login.tested] {
-            *lock(tested) = Some(Instant::now());
+    pub(crate) fn note_tested(&self, instance: &Instance) {
+        let mut tested = lock(&self.server.tested);
+        if tested.len() == tested.capacity() {
+            tested.retain(|_, at| at.elapsed() < TEST_PERIOD);
         }
+        tested.extend([None, Some(self.login_key)].map(|login| ((instance.clone(), login), Instant::now())));
     }
 
-    pub(crate) fn is_server_tested(&self) -> bool {
-        is_recent(&self.server.tested)
+    pub(crate) fn is_server_tested(&self, instance: &Instance) -> bool {
+        self.is_tested(instance, None)
     }
 
-    pub(crate) fn is_login_tested(&self) -> bool {
-        is_recent(&self.login.tested)
+    pub(crate) fn is_login_tested(&self, instance: &Instance) -> bool {
+        self.is_tested(instance, Some(self.login_key))
+    }
+
+    fn is_tested(&self, instance: &Instance, login: Option<u64>) -> bool {
+        let tested = lock(&self.server.tested);
+        (tested.get(&(instance.clone(), login))).is_some_and(|at| at.elapsed() < TEST_PERIOD)
     }
 }
 
@@ -196,10 +211,6 @@ impl Login {
     }
 }
 
-fn is_recent(tested: &Mutex<Option<Instant>>) -> bool {
-    lock(tested).is_some_and(|at| at.elapsed() < TEST_PERIOD)
-}
-
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -215,11 +226,13 @@ mod tests {
     }
 
     #[test]
-    fn a_test_counts_for_the_same_address_and_for_the_same_login() {
+    fn a_test_counts_only_for_the_same_address_running_server_and_login() {
         for scheme in ["postgres", "mysql"] {
             let at = |rest: &str| of(&format!("{scheme}://{rest}"));
             let tested = at("shop:a@one/shop");
-            tested.note_tested();
+            let [running, moved] = ["running", "moved"].map(|name| vec![vec![name.to_owned()]]);
+            tested.note_tested(&running);
+            assert!(!tested.is_server_tested(&moved) && !tested.is_login_tested(&moved));
             for (rest, expected) in [
                 ("shop:a@one/other", (true, true)),
                 ("shop:b@one/shop", (true, false)),
@@ -229,7 +242,7 @@ mod tests {
             ] {
                 let other = at(rest);
                 assert_eq!(
-                    (other.is_server_tested(), other.is_login_tested()),
+                    (other.is_server_tested(&running), other.is_login_tested(&running)),
                     expected,
                     "{rest}"
                 );

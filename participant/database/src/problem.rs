@@ -33,6 +33,11 @@ impl Problem {
     pub(crate) const LOCK_WAITS: &str = "lock_waits";
     pub(crate) const CANCEL: &str = "cancel";
 
+    /// Whether a login that lacks these rights sees all lock waits.
+    pub(crate) fn allow_waits(lacking: &[Self]) -> bool {
+        lacking.iter().all(|one| one.code != Self::LOCK_WAITS)
+    }
+
     pub(crate) fn error(code: &str, what: String, why: &str, fix: &str) -> Self {
         Self {
             code: code.into(),

@@ -106,9 +106,15 @@ impl Handle {
     }
 
     /// Says why the agent is still needed, or `None` if its database has nothing that it would have to finish.
-    pub async fn is_needed(&self) -> Option<String> {
+    /// `is_in_cluster` says that it runs inside a coordinator which may be a standby.
+    pub async fn is_needed(&self, is_in_cluster: bool) -> Option<String> {
         let state = self.state.borrow().clone();
-        leaving::obstacle(&state, (&self.database, &self.coordinator), &self.activity).await
+        leaving::obstacle(
+            (&state, is_in_cluster),
+            (&self.database, &self.coordinator),
+            &self.activity,
+        )
+        .await
     }
 
     /// Follows the agent's state.

@@ -20,6 +20,9 @@ use crate::{Database, Error, Problem, mysql};
 /// applies only to new connections.
 const RIGHTS_PERIOD: Duration = Duration::from_secs(5);
 
+/// How often an idle agent checks whether a neighbour has found that their login has lost a right.
+const IDLE_PAUSE: Duration = Duration::from_secs(60);
+
 pub(crate) struct Watcher {
     database: Arc<Database>,
     own: Own,
@@ -116,8 +119,13 @@ impl Watcher {
         self.is_resting = self.activity.is_idle();
         if self.is_resting {
             self.open = None;
-            let is_due = self.neighbours.login.lacking.borrow().is_none() || !self.lacking().is_empty();
-            if is_due && self.neighbours.login.claim_reading(self.database.idle_period) {
+            let is_unknown = self.neighbours.login.lacking.borrow().is_none();
+            let period = if is_unknown {
+                RIGHTS_PERIOD
+            } else {
+                self.database.idle_period
+            };
+            if (is_unknown || !self.lacking().is_empty()) && self.neighbours.login.claim_reading(period) {
                 // The session reports a database that refuses its login.
                 drop(self.connect().await);
             }
@@ -168,7 +176,19 @@ impl LockWaits for Watcher {
     }
 
     fn idle_pause(&self) -> Option<Duration> {
-        self.is_resting.then_some(RIGHTS_PERIOD)
+        let has_rights = self
+            .neighbours
+            .login
+            .lacking
+            .borrow()
+            .as_deref()
+            .is_some_and(Problem::allow_waits);
+        let pause = if has_rights && !self.cancel_has_failed {
+            IDLE_PAUSE
+        } else {
+            RIGHTS_PERIOD
+        };
+        self.is_resting.then_some(pause)
     }
 
     fn woken(&mut self) -> BoxFuture<'_, ()> {

@@ -49,11 +49,11 @@ pub const LEASE_HEADER: &str = "covenant-lease-ms";
 /// The header of GetLog's response with the tags of absent agents that a transaction waits for, with spaces between them.
 pub const AWAITED_HEADER: &str = "covenant-awaited";
 
-/// The header with which TakeLookup waits for a lookup, for at most [`LOOKUP_WAIT_MS`].
+/// The header of TakeLookup with the milliseconds for which it may wait for a lookup.
 pub const WAIT_HEADER: &str = "covenant-wait";
 
-/// It is below the timeouts that proxies have by default.
-pub const LOOKUP_WAIT_MS: u64 = 12_000;
+/// The longest such wait.
+pub const MAX_WAIT_MS: u64 = 600_000;
 
 /// What lists of databases show as the server of an XA resource. Tools recognise a resource by it.
 pub const RESOURCE_SERVER: &str = "XA resource, not proven";

@@ -14,6 +14,7 @@ mod leftovers;
 mod locks;
 mod losses;
 mod maintenance;
+mod many;
 mod operators;
 mod production;
 mod restores;

@@ -95,14 +95,25 @@ async fn a_short_bench_of_many_databases_measures_three_sizes_and_an_outage() ->
     let run = async |more: String, recovery: &str| {
         let family = Family::new()?;
         let bench = covenant("bench --many-databases 30 --duration 300ms --warm-up 100ms").words(&more);
-        let report = family.adopt(bench).timeout(Duration::from_secs(400)).json(0).await?;
+        let report = family
+            .adopt(bench)
+            .timeout(Duration::from_secs(600))
+            .json(0)
+            .await?;
         family.left_nothing()?;
         report.has("sizes.0.databases=2 sizes.1.databases=3 sizes.2.databases=30 sizes.0.to_two=1.0")?;
-        for figure in ["sizes.2.percent_each", "sizes.2.per_second", "outage.orders_after_ms"] {
+        for figure in [
+            "sizes.2.percent_each",
+            "sizes.2.per_second",
+            "outage.orders_after_ms",
+        ] {
             ensure!(report.number(figure)? > 0.0, "{figure} of {report}");
         }
         // A test on a new connection may be under way.
-        ensure!((30.0..34.0).contains(&report.number("sizes.2.connections")?), "{report}");
+        ensure!(
+            (30.0..34.0).contains(&report.number("sizes.2.connections")?),
+            "{report}"
+        );
         contains(report.text("outage.recovery")?, &[recovery])
     };
     let with_standby = format!("--mariadb --etcd {}", etcd.url());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use covenant_agent::xa::{LOOKUP_WAIT_MS, WAIT_HEADER};
+use covenant_agent::xa::{MAX_WAIT_MS, WAIT_HEADER};
 use covenant_codec::ids;
 use covenant_losses::{Missing, Report, attempts_to_compare};
 use covenant_net::Peer;
@@ -66,7 +66,11 @@ impl InventoryService for InventoryApi {
 
     async fn take_lookup(&self, request: Request<TakeLookupRequest>) -> Rpc<TakeLookupResponse> {
         let name = agent(&Peer::of(&request), &request.get_ref().database)?;
-        let (waits, own) = (request.metadata().contains_key(WAIT_HEADER), name.clone());
+        let wait = request.metadata().get(WAIT_HEADER);
+        let wait_ms = wait
+            .and_then(|text| text.to_str().ok()?.parse().ok())
+            .unwrap_or(0);
+        let (waits, own) = (wait_ms > 0, name.clone());
         let take = move |driver: &mut Driver| {
             let lookups = &mut driver.databases.lookups;
             Ok(lookups.take(&own).ok_or_else(|| waits.then(|| lookups.wait(own))))
@@ -75,7 +79,7 @@ impl InventoryService for InventoryApi {
             Err(Some(added)) => added,
             taken => return Ok(Response::new(taken.unwrap_or_default())),
         };
-        let _ = tokio::time::timeout(Duration::from_millis(LOOKUP_WAIT_MS), added).await;
+        let _ = tokio::time::timeout(Duration::from_millis(MAX_WAIT_MS.min(wait_ms)), added).await;
         let take = move |driver: &mut Driver| Ok(driver.databases.lookups.take(&name).unwrap_or_default());
         self.0.call(take).await.map(Response::new)
     }

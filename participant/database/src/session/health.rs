@@ -56,7 +56,7 @@ impl Work<'_> {
         };
         // The join has just logged in.
         if self.activity.is_idle() {
-            neighbours.note_tested();
+            neighbours.note_tested(&self.instance);
             match self.write_in_place(&mut tests).await {
                 Ok(conditions) => tests.conditions = conditions,
                 Err(error) => return error,
@@ -79,13 +79,14 @@ impl Work<'_> {
     async fn test(&self, tests: &mut Tests) -> Result<Duration, Error> {
         let (neighbours, mut conditions, mut turn) = (self.neighbours, None, None);
         let is_resting = self.activity.is_idle() && !tests.has_failed;
-        if is_resting && Instant::now() < tests.write_due && neighbours.is_server_tested() {
+        if is_resting && Instant::now() < tests.write_due && neighbours.is_server_tested(&self.instance) {
             return Ok(TEST_PERIOD);
         }
         if is_resting && neighbours.are_many() {
             conditions = self.write_in_place(tests).await?;
             let is_same = conditions.is_some() && conditions == tests.conditions;
-            let is_covered = || is_same && neighbours.is_login_tested() && Instant::now() < tests.login_due;
+            let is_covered =
+                || is_same && neighbours.is_login_tested(&self.instance) && Instant::now() < tests.login_due;
             if !is_covered() {
                 turn = Some(neighbours.turn(None).await);
             }
@@ -106,7 +107,7 @@ impl Work<'_> {
             Err(Error::Moved) => return Err(Error::Moved),
             Err(_) => {}
             Ok(()) => {
-                neighbours.note_tested();
+                neighbours.note_tested(&self.instance);
                 tests.login_due = Instant::now() + OWN_LOGIN_PERIOD;
                 tests.conditions = conditions.or(tests.conditions.take());
             }

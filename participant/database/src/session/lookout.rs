@@ -19,19 +19,20 @@ use crate::{Error, Problem};
 /// When a glance has taken this long, the next agent takes the post, because only this connection may be broken.
 const PATIENCE: Duration = Duration::from_millis(500);
 
+/// The same for the beginning, which may include a login.
+const FIRST_PATIENCE: Duration = Duration::from_secs(3);
+
 impl Work<'_> {
     /// Runs until the session must end.
     pub(super) async fn look_out(&self) -> Error {
         loop {
             let (lookout, with_waits) = self.lookout().await;
-            let listen = async {
-                tokio::select! {
-                    () = self.until_left(with_waits) => Ok(()),
-                    never = self.listen(&lookout) => match never {},
-                }
+            let ended = tokio::select! {
+                ended = self.take_turns(&lookout, with_waits) => ended,
+                never = self.listen(&lookout) => match never {},
             };
-            match tokio::try_join!(listen, self.take_turns(&lookout, with_waits)) {
-                Ok(_) => {}
+            match ended {
+                Ok(()) => {}
                 // It then watches its own database, and reports what it cannot see there.
                 Err(Error::Statement(_)) => self.activity.note(),
                 Err(error) => return error,
@@ -51,7 +52,7 @@ impl Work<'_> {
 
     /// PostgreSQL shows every login where somebody waits. The others show that only with a right.
     fn asks_for_waits(&self, lacking: Option<&[Problem]>) -> bool {
-        let sees = lacking.is_some_and(|all| all.iter().all(|one| one.code != Problem::LOCK_WAITS));
+        let sees = lacking.is_some_and(Problem::allow_waits);
         self.database.reports_waits && (sees || self.database.mysql().is_none())
     }
 
@@ -80,25 +81,35 @@ impl Work<'_> {
 
     /// It ends only between two statements, because a future that is dropped loses its connection.
     async fn take_turns(&self, lookout: &Lookout, with_waits: bool) -> Result<(), Error> {
-        let mut left = pin!(self.until_left(with_waits));
+        let (mut left, mut begun) = (pin!(self.until_left(with_waits)), None);
         loop {
             let mut post = tokio::select! {
                 biased;
                 () = &mut left => return Ok(()),
                 post = lookout.post.lock() => Some(post),
             };
-            let mut glances = patiently(&mut post, self.begin(with_waits)).await?;
-            while post.is_some() {
+            let glances = match &mut begun {
+                Some(glances) => glances,
+                None => begun.insert(patiently(&mut post, FIRST_PATIENCE, self.begin(with_waits)).await?),
+            };
+            loop {
                 tokio::select! {
                     biased;
                     () = &mut left => return Ok(()),
                     () = sleep_until(glances.next()) => {}
                 }
                 let take = self.pool.with(async |connection| glances.take(connection).await);
-                let glance = patiently(&mut post, take).await?;
+                let (glance, refusal) = patiently(&mut post, PATIENCE, take).await?;
                 if glance != Glance::default() {
                     self.neighbours.hurry(&glance.tags);
                     lookout.found.send_replace(glance);
+                }
+                match refusal {
+                    Some(error) if !self.neighbours.are_many() => return Err(error),
+                    // Another login may be allowed to see the waits.
+                    Some(_) => break,
+                    None if post.is_none() => break,
+                    None => {}
                 }
             }
         }
@@ -125,9 +136,13 @@ impl Work<'_> {
 }
 
 /// Leaves the post if the work is slow.
-async fn patiently<T>(post: &mut Option<MutexGuard<'_, ()>>, work: impl Future<Output = T>) -> T {
+async fn patiently<T>(
+    post: &mut Option<MutexGuard<'_, ()>>,
+    limit: Duration,
+    work: impl Future<Output = T>,
+) -> T {
     let mut work = pin!(work);
-    if let Ok(done) = timeout(PATIENCE, &mut work).await {
+    if let Ok(done) = timeout(limit, &mut work).await {
         return done;
     }
     *post = None;

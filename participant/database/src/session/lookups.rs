@@ -1,6 +1,7 @@
 //! Looks up proofs and keys for an operator, and corrects the keys of losses that an operator settles.
 //!
-//! A busy agent uses a connection of its own for that, because finding a key by its transaction reads the whole table.
+//! It uses a connection of its own, because finding a key by its transaction reads the whole table. Many idle agents would
+//! all log in at once, so they use the one that they have.
 
 use std::time::Duration;
 
@@ -35,8 +36,8 @@ impl Work<'_> {
                 correct_keys(connection, &lookup).await?;
                 look(connection, self.tables, &lookup.xa_ids).await
             };
-            let is_idle = self.activity.is_idle();
-            let found = match is_idle {
+            let is_in_place = self.activity.is_idle() && self.neighbours.are_many();
+            let found = match is_in_place {
                 true => self.pool.with(answer).await,
                 false => async { answer(&mut self.database.connect().await?).await }.await,
             };
@@ -50,7 +51,7 @@ impl Work<'_> {
             if let Err(error) = self.coordinator.answer_lookup(lookup.number, evidence).await {
                 tracing::debug!("the answer to a lookup is lost: {error}");
             }
-            if let Some(error) = error.filter(|error| is_idle && !matches!(error, Error::Statement(_))) {
+            if let Some(error) = error.filter(|error| is_in_place && !matches!(error, Error::Statement(_))) {
                 return error;
             }
         }

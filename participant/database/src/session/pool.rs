@@ -115,7 +115,7 @@ impl Pool {
         loop {
             tokio::select! {
                 () = self.wanted.notified() => {}
-                _ = reviews.tick() => self.review(),
+                _ = reviews.tick(), if self.state().size > 1 || !self.activity.is_idle() => self.review(),
             }
             if self.is_short() {
                 let _ = tokio::time::timeout(IDLE_PATIENCE, self.activity.until_busy()).await;

@@ -11,9 +11,9 @@ use covenant_agent::{Answer, BranchId, Event, Overdue, Task};
 use covenant_rules::{Floor, UnixMillis};
 use tokio::time::Instant;
 
-use super::Session;
 use super::progress::Step;
 use super::work::{Scan, Sweep};
+use super::{SWEEPS_AFTER_NEWS, Session};
 use crate::prepared::Prepared;
 use crate::report::Survey;
 use crate::tables::MAX_SCANNED_PROOFS;
@@ -149,6 +149,11 @@ impl Session<'_> {
             .values()
             .any(|xid| xid.lineage == tables.log)
             || self.work.progress.rules().has_leftovers();
+        // The mark is held back for a loss, and its settlement will wait for two sweeps that an older coordinator cannot
+        // ask for.
+        if self.sweeps.low_water == Floor::default() {
+            self.pace.stir(SWEEPS_AFTER_NEWS);
+        }
         if self.work.activity.is_idle() && !has_proofs && self.reporter.is_blank() {
             self.pace.rest();
         }

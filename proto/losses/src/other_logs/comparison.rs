@@ -33,6 +33,8 @@ const PARTNER_DETAIL: &str = "the log has lost the commits of this time. Another
     one, whose marks are from before them. Unless its agent stopped just then, it has gone back: compare your own tables and correct its keys";
 const SPAN_DETAIL: &str = "the log has lost the commits of this time, and another database has newer ones than this one. If it \
     failed over or was restored, compare your own tables and correct its keys; if not, it lacks nothing";
+const FULL_DETAIL: &str = "the log has lost the commits of this time, and too many other databases have newer ones to compare \
+    them all. If this one failed over or was restored, compare your own tables and correct its keys; if not, it lacks nothing";
 const NAMED_DETAIL: &str = "the log has lost this commit, and this database has no trace of it; check whether the transaction used it";
 
 /// Takes an unsettled span off the list, with the transactions that were listed beside it.
@@ -127,10 +129,20 @@ impl Comparison<'_> {
             }
             None => known.extend(all.iter().map(|name| (name.clone(), self.summary(name)))),
         }
-        for name in all.iter().filter(|name| self.concerns(name)) {
+        let is_recovered = self.is_recovered();
+        for name in all {
+            let mut only = only.filter(|only| *only != name);
             // Only this report may have shown that a database without marks is concerned.
-            let was_concerned = self.log.databases.contains_key(name) || !self.is_recovered();
-            let only = only.filter(|only| *only != name && was_concerned);
+            if let Some(reporter) = only.filter(|_| is_recovered && !self.log.databases.contains_key(name)) {
+                match self.partner(reporter, name) {
+                    Some(_) => only = None,
+                    None if self.span(name).is_none() => continue,
+                    None => {}
+                }
+            }
+            if !self.concerns(name) {
+                continue;
+            }
             let room = MAX_NAMED_AT_ONCE.min(MAX_LOSSES.saturating_sub(self.losses.entries.len()));
             changes.extend(self.of(name, is_newcomer(name), only, room.saturating_sub(changes.len())));
         }
@@ -196,10 +208,11 @@ impl Comparison<'_> {
             Some(only) => Vec::from_iter(self.log.databases.get_key_value(only)),
             None => self.log.databases.iter().collect(),
         };
-        let (was_doubted, compared) = (!record.settled || record.settled_at > 0, span.participants.len());
+        let compared = span.participants.len();
         let (mut until, mut named) = (None, BTreeMap::<_, Vec<String>>::new());
         let is_full = |span: &Loss, until: Option<_>| {
-            span.participants.len() >= MAX_WITNESSES && (was_doubted || until.is_some())
+            span.detail == FULL_DETAIL
+                || span.participants.len() >= MAX_WITNESSES && (!record.settled || until.is_some())
         };
         for (other_name, other) in others {
             if is_full(&span, until) {
@@ -228,7 +241,7 @@ impl Comparison<'_> {
             return changes;
         }
         if is_full(&span, until) {
-            until = until.max(Some(self.own.began));
+            (until, span.detail) = (until.max(Some(self.own.began)), FULL_DETAIL.into());
         }
         for ((created, id, deadline), mut participants) in named.into_iter().rev().take(room.min(MAX_NAMED)) {
             participants.dedup();

@@ -392,10 +392,14 @@ fn report_many(of: impl Fn(usize, &Name) -> (Remains, Evidence)) -> (Desk, usize
         has_attempt: &|_, _| false,
         has_transaction: &|_| false,
     };
-    for (at, is_first) in [true, false].into_iter().flat_map(|first| (0..500).map(move |at| (at, first))) {
+    for (at, is_first) in [true, false]
+        .into_iter()
+        .flat_map(|first| (0..500).map(move |at| (at, first)))
+    {
         let name = Name::new(&format!("db{at:03}")).unwrap();
         let (remains, evidence) = of(at, &name);
-        desk.logs.note_evidence(&name, vec![(LOG, remains, evidence)], is_first);
+        desk.logs
+            .note_evidence(&name, vec![(LOG, remains, evidence)], is_first);
         let reporter = Some((&name, is_first));
         for record in (desk.logs).plan_after(&desk.losses, &own, own.has_attempt, reporter, &mut compared) {
             assert!(is_first, "{record:?}");

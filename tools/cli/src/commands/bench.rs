@@ -82,7 +82,7 @@ pub(crate) struct Args {
     /// two of them, and how soon those go on after the coordinator is killed. With --etcd, a standby takes over.
     ///
     /// It compares with 2 databases and with a tenth. Four callers, or --concurrency, run for --duration in each of
-    /// three rounds. Each PostgreSQL database needs 8 MB of disk.
+    /// eight turns. It takes ten minutes or more, and each PostgreSQL database needs 8 MB of disk.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..=2_048), conflicts_with_all = ["endpoint", "rate", "compare", "events", "sagas", "tls", "http", "deadlocks", "presumptions", "branches", "aborts", "read_only", "skew", "seed", "caller_processes"])]
     many_databases: Option<u32>,
     /// With --many-databases: the coordinator's option of this name.

@@ -24,11 +24,8 @@ use crate::report::PROFILE;
 
 const DEFAULT_CONCURRENCY: u32 = 4;
 
-/// How often the orders run with two databases and with all, in turns.
-const ROUNDS: u32 = 3;
-
-/// An agent is idle after 10 s, and has closed its spare connections 10 s later.
-const SETTLING_TIME: Duration = Duration::from_secs(22);
+/// Whether each turn of the orders has all databases, or two. This order cancels a drift of the machine's speed.
+const TURNS: [bool; 8] = [true, false, false, true, true, false, false, true];
 
 /// The longest wait for all agents to join, and for orders to go on.
 const MAX_WAIT: Duration = Duration::from_secs(600);
@@ -71,9 +68,9 @@ struct Size {
     coordinator_percent: f64,
     /// Both together, divided by the number of databases.
     percent_each: f64,
-    per_second: f64,
-    per_second_by_round: Vec<f64>,
-    to_two: f64,
+    per_second: Option<f64>,
+    per_second_by_turn: Vec<f64>,
+    to_two: Option<f64>,
 }
 
 /// The fields are dropped in order: the coordinators end before their databases.
@@ -88,7 +85,7 @@ struct Bench<'a> {
     directory: tempfile::TempDir,
 }
 
-/// Runs the orders for `--duration` in each round, and checks the sums.
+/// Runs the orders for `--duration` in each turn, and checks the sums.
 pub async fn measure_many_databases(
     options: &Options,
     many: &Many<'_>,
@@ -116,38 +113,38 @@ pub async fn measure_many_databases(
         databases,
         ..Size::default()
     });
-    let mut committed = 0;
-    for round in 1..=ROUNDS {
-        for (_, size) in (0..).zip(&mut sizes).filter(|(at, _)| round == 1 || *at != 1) {
-            say(&format!(
-                "round {round} of {ROUNDS}, {} databases: joining",
-                size.databases
-            ));
-            size.joined_ms = bench.start(size.databases).await?.as_millis() as u64;
-            if round == 1 {
-                bench.measure_idle(size, options.load.duration).await?;
-            }
-            let application = bench.application(callers).await?;
-            let run = |time| {
-                postgres::drive(
-                    vec![application.clone(); callers as usize],
-                    (accounts / callers).into(),
-                    time,
-                )
-            };
-            committed += run(options.warm_up).await?.outcomes.committed;
-            let tally = run(options.load.duration).await?;
-            committed += tally.outcomes.committed;
-            size.per_second_by_round
-                .push((tally.outcomes.committed as f64 / tally.seconds).round());
-            bench.shards.check(committed..=committed).await?;
+    for size in &mut sizes {
+        size.joined_ms = bench.start(size.databases).await?.as_millis() as u64;
+        bench.measure_idle(size, options.load.duration).await?;
+    }
+    let (mut committed, mut had_all) = (0, true);
+    for (has_all, turn) in TURNS.into_iter().zip(1..) {
+        let size = &mut sizes[if has_all { 2 } else { 0 }];
+        if std::mem::replace(&mut had_all, has_all) != has_all {
+            bench.start(size.databases).await?;
+            // An agent's first sweep after its start prepares its statements.
+            sleep(bench.period() * u32::from(has_all)).await;
         }
+        bench.shards.tidy().await?;
+        let callers = vec![bench.application(callers).await?; callers as usize];
+        let run = |time| postgres::drive(callers.clone(), u64::from(accounts) / callers.len() as u64, time);
+        committed += run(options.warm_up).await?.outcomes.committed;
+        let tally = run(options.load.duration).await?;
+        committed += tally.outcomes.committed;
+        let rate = (tally.outcomes.committed as f64 / tally.seconds).round();
+        say(&format!(
+            "turn {turn} of {}, {} databases: {rate} orders a second",
+            TURNS.len(),
+            size.databases
+        ));
+        size.per_second_by_turn.push(rate);
+        bench.shards.check(committed..=committed).await?;
     }
     let mean =
-        |size: &Size| size.per_second_by_round.iter().sum::<f64>() / size.per_second_by_round.len() as f64;
+        |size: &Size| size.per_second_by_turn.iter().sum::<f64>() / size.per_second_by_turn.len() as f64;
     let with_two = mean(&sizes[0]).max(1.0);
-    for size in &mut sizes {
-        (size.per_second, size.to_two) = (mean(size).round(), rounded(mean(size) / with_two));
+    for size in sizes.iter_mut().step_by(2) {
+        (size.per_second, size.to_two) = (Some(mean(size).round()), Some(rounded(mean(size) / with_two)));
     }
     let outage = bench.kill_the_owner(committed).await?;
     let tables = vec![
@@ -171,6 +168,7 @@ fn rounded(value: f64) -> f64 {
 impl Bench<'_> {
     /// Starts the coordinators again with so many databases, and returns how long the agents took to join.
     async fn start(&mut self, count: usize) -> Result<Duration, Failure> {
+        say(&format!("{count} databases: joining"));
         self.coordinators.iter_mut().for_each(Child::kill);
         self.coordinators.clear();
         let mut text = format!(
@@ -280,16 +278,20 @@ impl Bench<'_> {
         Ok([self.shards.cpu_us()?, coordinators])
     }
 
-    /// It measures whole periods of everything that an idle agent does.
+    /// The time in which an idle agent does everything once. Among many, it sweeps every 30 s.
+    fn period(&self) -> Duration {
+        self.many.idle_check_period.max(Duration::from_secs(30))
+    }
+
     async fn measure_idle(&mut self, size: &mut Size, duration: Duration) -> Result<(), Failure> {
-        let period = self.many.idle_check_period.max(Duration::from_secs(10));
+        let period = self.period();
         let time = period * duration.div_duration_f64(period).ceil() as u32;
         say(&format!(
             "{} databases: idle for {:?}",
             size.databases,
-            SETTLING_TIME + time
+            period + time
         ));
-        sleep(SETTLING_TIME).await;
+        sleep(period).await;
         let (before, began) = (self.cpu_us()?, Instant::now());
         sleep(time).await;
         let after = self.cpu_us()?;

@@ -107,6 +107,19 @@ impl Shards {
         }
     }
 
+    /// Removes the dead rows of earlier turns, so that the turns do not get slower. InnoDB does that by itself.
+    pub(super) async fn tidy(&self) -> Result<(), Failure> {
+        if let Engine::Postgres(clients, _) = &self.engine {
+            for (client, sql) in clients
+                .iter()
+                .flat_map(|one| [(one, "VACUUM"), (one, "CHECKPOINT")])
+            {
+                client.batch_execute(sql).await.map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+
     /// How many connections there are besides its own.
     pub(super) async fn connections(&mut self) -> Result<u64, Failure> {
         match &mut self.engine {

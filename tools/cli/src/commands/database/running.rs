@@ -153,7 +153,7 @@ impl Running {
     }
 
     async fn remove_unless_needed(&self, name: String, handle: Arc<Handle>) {
-        let (obstacle, mut all) = (handle.is_needed().await, self.all());
+        let (obstacle, mut all) = (handle.is_needed(self.tests.is_some()).await, self.all());
         let Some(logged) = all.get_mut(&name).and_then(|one| one.leaving.as_mut()) else {
             return;
         };

@@ -1,0 +1,102 @@
+//! SIGHUP adds and removes databases.
+
+use covenant_tests::databases::describe;
+use covenant_tests::process::signal;
+use rustix::process::Signal;
+
+use super::*;
+use crate::databases::agent::LONG;
+
+fn entry(database: &Database) -> String {
+    format!("databases.{}.url = '{}'\n", database.name, database.url())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_coordinator_adds_and_removes_databases_and_leaves_no_branch_behind() -> Result<()> {
+    add_and_remove(false).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn separate_agents_do_the_same() -> Result<()> {
+    add_and_remove(true).await
+}
+
+async fn add_and_remove(is_separate: bool) -> Result<()> {
+    let (directory, (orders, stock)) = (scratch()?, Setup::default().servers().await?);
+    let (kept, refused) = (orders.another("kept").await?, orders.another("refused").await?);
+    let (file, mut launch) = (
+        directory.path().join("covenant.toml"),
+        Launch::coordinator(&directory.path().join("c1"))?,
+    );
+    let config = format!("--config={}", file.display());
+    // A coordinator may begin without any database.
+    std::fs::write(&file, if is_separate { entry(&kept) } else { String::new() })?;
+    if !is_separate {
+        launch = launch.argument(&config);
+    }
+    let (client, mut coordinator) = (Client::with_link(launch.link()?), launch.start().await?);
+    let run = covenant("database run --coordinator")
+        .arg(coordinator.url())
+        .arg(&config);
+    let endpoint = coordinator.url();
+    let command = |line: &str| covenant(line).env("COVENANT_ENDPOINT", &endpoint);
+    let mut agents = is_separate.then(|| run.spawn()).transpose()?;
+    if let Some(agents) = &mut agents {
+        agents.first_line(WAIT_LIMIT).await?;
+    }
+    let process = agents.as_ref().unwrap_or_else(|| coordinator.process());
+    let reload = async |text: String, said: &[&str]| {
+        std::fs::write(&file, text)?;
+        signal(process.id(), Signal::HUP)?;
+        process.says(said).await
+    };
+    let all = entry(&kept) + &entry(&orders) + &entry(&stock);
+    reload(all.clone(), &["databases were added"]).await?;
+    for database in [&kept, &orders, &stock] {
+        eventually(async || describe(&client, &database.name).await).await?;
+    }
+
+    let bad = entry(&refused) + "databases.wrong.url = 'oracle://db'";
+    reload(bad, &["nothing changed", "database wrong"]).await?;
+    reload(entry(&refused) + "[databases", &["nothing changed", "line 2"]).await?;
+    reload(String::new(), &["names no database"]).await?;
+
+    let mut transaction = Manual::begin(&client, LONG)?;
+    transaction.prepare(&orders, "SELECT 1").await?;
+    stock.stop().await?;
+    reload(
+        entry(&kept),
+        &["orders", "not removed yet", "prepared branches (1)"],
+    )
+    .await?;
+    process
+        .says(&["stock", "not removed yet", "participant retire stock"])
+        .await?;
+    transaction.execute().await?.is("COMMITTED")?;
+    command("participant retire stock --reason gone --yes")
+        .exits(0)
+        .await?;
+    for name in ["stock", "orders"] {
+        process.says(&[name, "it was removed"]).await?;
+    }
+    eventually(async || {
+        let sessions =
+            "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'covenant' AND datname <> 'kept'";
+        ensure!(orders.number(sessions).await? == 0, "an agent is still connected");
+        Ok(())
+    })
+    .await?;
+
+    reload(
+        entry(&kept) + &entry(&orders),
+        &["databases were added", "count=1"],
+    )
+    .await?;
+    let status = eventually(async || {
+        let status = command("status").json(0).await?;
+        status.has("joined=2").map(|()| status)
+    })
+    .await?;
+    assert_eq!(status.column("databases", "name")?, ["kept", "orders"]);
+    Ok(())
+}
