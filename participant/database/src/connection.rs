@@ -58,7 +58,7 @@ impl Database {
         };
         let (place, parameters) = url.split_once('?').unwrap_or((url, ""));
         let mut login = DefaultHasher::new();
-        (place.splitn(4, '/').nth(2), parameters).hash(&mut login);
+        (place.split('/').nth(2), parameters).hash(&mut login);
         Ok(Self {
             kind,
             idle_period: TEST_PERIOD,

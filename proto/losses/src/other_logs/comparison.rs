@@ -177,12 +177,9 @@ impl Comparison<'_> {
         })
     }
 
-    /// Compares a copy with each other database only once, because the evidence changes when an operator deletes proofs.
-    /// Its span names those others, and is stored as settled if they showed nothing.
-    fn of(&self, name: &Name, is_newcomer: bool, only: Option<&Name>, room: usize) -> Vec<LossRecord> {
-        let (nothing, mut changes) = (Remains::default(), Vec::new());
-        let this = self.log.databases.get(name).unwrap_or(&nothing);
-        let mut record = LossRecord {
+    /// The span that a comparison goes on with, and the changes that withdraw one which is not about this copy.
+    fn earlier(&self, name: &Name, this: &Remains, is_newcomer: bool) -> (LossRecord, Vec<LossRecord>) {
+        let new = LossRecord {
             settled: true,
             ..LossRecord::default()
         };
@@ -192,14 +189,21 @@ impl Comparison<'_> {
             |span: &Loss| millis(span.time) < this.stored && span.participants.iter().all(has_reported);
         match self.span(name) {
             // This copy is from before the comparison, and from before any correction.
-            Some(stored) if stored.settled && is_newcomer => changes.push(withdrawn(stored)),
+            Some(stored) if stored.settled && is_newcomer => (new, vec![withdrawn(stored)]),
             // The agent had reached the wrong copy.
             Some(stored) if !stored.settled && stored.loss.as_ref().is_some_and(is_newer) => {
-                changes = withdraw_doubts(self.losses, stored);
+                (new, withdraw_doubts(self.losses, stored))
             }
-            Some(stored) => record = stored.clone(),
-            None => {}
+            stored => (stored.cloned().unwrap_or(new), Vec::new()),
         }
+    }
+
+    /// Compares a copy with each other database only once, because the evidence changes when an operator deletes proofs.
+    /// Its span names those others, and is stored as settled if they showed nothing.
+    fn of(&self, name: &Name, is_newcomer: bool, only: Option<&Name>, room: usize) -> Vec<LossRecord> {
+        let nothing = Remains::default();
+        let this = self.log.databases.get(name).unwrap_or(&nothing);
+        let (mut record, mut changes) = self.earlier(name, this, is_newcomer);
         let mut span = record.loss.take().unwrap_or_else(|| Loss {
             detail: SPAN_DETAIL.into(),
             ..Loss::default()

@@ -24,10 +24,8 @@ async fn separate_agents_do_the_same() -> Result<()> {
 async fn add_and_remove(is_separate: bool) -> Result<()> {
     let (directory, (orders, stock)) = (scratch()?, Setup::default().servers().await?);
     let (kept, refused) = (orders.another("kept").await?, orders.another("refused").await?);
-    let (file, mut launch) = (
-        directory.path().join("covenant.toml"),
-        Launch::coordinator(&directory.path().join("c1"))?,
-    );
+    let file = directory.path().join("covenant.toml");
+    let mut launch = Launch::coordinator(&directory.path().join("c1"))?;
     let config = format!("--config={}", file.display());
     // A coordinator may begin without any database.
     std::fs::write(&file, if is_separate { entry(&kept) } else { String::new() })?;
@@ -35,23 +33,19 @@ async fn add_and_remove(is_separate: bool) -> Result<()> {
         launch = launch.argument(&config);
     }
     let (client, mut coordinator) = (Client::with_link(launch.link()?), launch.start().await?);
-    let run = covenant("database run --coordinator")
-        .arg(coordinator.url())
-        .arg(&config);
     let endpoint = coordinator.url();
+    let run = covenant(format!("database run --coordinator {endpoint}")).arg(&config);
     let command = |line: &str| covenant(line).env("COVENANT_ENDPOINT", &endpoint);
     let mut agents = is_separate.then(|| run.spawn()).transpose()?;
-    if let Some(agents) = &mut agents {
-        agents.first_line(WAIT_LIMIT).await?;
-    }
-    let process = agents.as_ref().unwrap_or_else(|| coordinator.process());
+    let process = agents.as_mut().unwrap_or_else(|| coordinator.process());
+    process.first_line(WAIT_LIMIT).await?;
     let reload = async |text: String, said: &[&str]| {
         std::fs::write(&file, text)?;
         signal(process.id(), Signal::HUP)?;
         process.says(said).await
     };
     let all = entry(&kept) + &entry(&orders) + &entry(&stock);
-    reload(all.clone(), &["databases were added"]).await?;
+    reload(all, &["databases were added"]).await?;
     for database in [&kept, &orders, &stock] {
         eventually(async || describe(&client, &database.name).await).await?;
     }
@@ -73,9 +67,9 @@ async fn add_and_remove(is_separate: bool) -> Result<()> {
         .says(&["stock", "not removed yet", "participant retire stock"])
         .await?;
     transaction.execute().await?.is("COMMITTED")?;
-    command("participant retire stock --reason gone --yes")
-        .exits(0)
-        .await?;
+    // It is refused until the agent has noticed that its server is gone.
+    let retire = "participant retire stock --reason gone --yes";
+    eventually(async || command(retire).exits(0).await).await?;
     for name in ["stock", "orders"] {
         process.says(&[name, "it was removed"]).await?;
     }

@@ -78,11 +78,8 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     // An agent opens its next connection only after the last one has failed.
     let (connect, connections) =
         mpsc::channel(process.databases.len() + settings.config.sessions.max_participants);
-    let agents = Running::new(
-        Route::Local(connect),
-        process.agents.clone(),
-        settings.config.etcd.is_on(),
-    );
+    let is_on_etcd = settings.config.etcd.is_on();
+    let agents = Running::new(Route::Local(connect), process.agents.clone(), is_on_etcd);
     let databases = agents.plan(process.databases.clone())?;
     let _creating = first_start::prepare(&settings).await?;
     let (mut config, mut setup) = (settings.config.clone(), Setup::default());
@@ -131,7 +128,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         }
         Ok(())
     })?;
-    let (data_dir, is_on_etcd) = (config.data_dir.clone(), config.etcd.is_on());
+    let data_dir = config.data_dir.clone();
     let server = async {
         let left = serve_with(config, listeners, setup, ready, stopped).await;
         servers::check_finished(
