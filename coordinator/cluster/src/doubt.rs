@@ -21,7 +21,8 @@ const LOOK_PERIOD: Duration = Duration::from_millis(50);
 /// How long the owner has to answer a doubt.
 pub(crate) const ANSWER_TIME: Duration = Duration::from_millis(250);
 
-/// A host that has not refused a new connection in this time is silent, which only the lease decides.
+/// A host that has refused none of so many new connections, each in this time, is silent. Only the lease decides that.
+const MAX_QUESTIONS: usize = 3;
 const REFUSAL_TIME: Duration = Duration::from_millis(500);
 
 /// The pause before a standby connects to the same owner again.
@@ -56,12 +57,23 @@ async fn watch(member: &Weak<Member>, owner: &Owner) -> Option<()> {
     let dialer = Dialer::new(&uri, Some(&member.upgrade()?.credentials)).ok()?;
     let connect = || etcd::channel(uri.clone(), dialer.clone().expecting(Role::Coordinator));
     loop {
-        if breaks(connect()).await && timeout(REFUSAL_TIME, serves(connect())).await == Ok(false) {
+        if breaks(connect()).await && refuses(connect).await {
             // If this fails, the lease remains.
             drop(member.upgrade()?.log.doubt(owner).await);
         }
         sleep(RETRY_PAUSE).await;
     }
+}
+
+/// It asks again after a silence, because this host may have been busy. The owner's death can end hundreds of sessions
+/// in a database server beside it.
+async fn refuses(connect: impl Fn() -> Channel) -> bool {
+    for _ in 0..MAX_QUESTIONS {
+        if let Ok(serves) = timeout(REFUSAL_TIME, serves(connect())).await {
+            return !serves;
+        }
+    }
+    false
 }
 
 fn question() -> HealthCheckRequest {

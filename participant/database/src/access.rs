@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use covenant_rules::Lineage;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::neighbours::{Instance, Neighbours, Purpose, TEST_PERIOD, Turn};
-use crate::{Database, Error, tables};
+use crate::{Database, Error, State, tables};
 
 /// The pause while a database fails, or has no tables of an agent yet.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -33,6 +34,7 @@ impl Database {
 pub struct Tester {
     database: Database,
     neighbours: Neighbours,
+    agent: watch::Receiver<State>,
     /// When the next test is due, if the last one found the database's identity.
     due: Option<Instant>,
     /// A test that must be repeated keeps its turn during the pause, so that many such databases do not flood a server.
@@ -41,10 +43,11 @@ pub struct Tester {
 }
 
 impl Tester {
-    /// It does not connect yet.
+    /// It does not connect yet. `agent` is the state of the database's agent in the same process.
     #[must_use]
-    pub fn new(database: Database) -> Self {
+    pub fn new(database: Database, agent: watch::Receiver<State>) -> Self {
         Self {
+            agent,
             neighbours: Neighbours::of(&database, Purpose::Standby),
             database,
             due: None,
@@ -61,13 +64,23 @@ impl Tester {
         if let Some(_turn) = self.retrying.take() {
             sleep(RETRY_PAUSE).await;
         }
+        // A session tests its database too, and has the same identity until it ends.
+        let is_brief = self.due.is_some() && self.neighbours.are_many();
+        if is_brief && *self.agent.borrow() == State::Joined && self.agent.has_changed().is_ok_and(|has| !has)
+        {
+            let _ = self.agent.changed().await;
+        }
         // The server is tested in every period, whichever database's turn it is.
         while let Some(due) = self.due {
             sleep(TEST_PERIOD.min(due.saturating_duration_since(Instant::now()))).await;
             self.due = (Instant::now() < due && self.neighbours.is_server_tested(&ANY)).then_some(due);
         }
         let turn = self.neighbours.turn(None).await;
-        let result = self.database.test().await;
+        self.agent.mark_unchanged();
+        let result = match is_brief {
+            true => self.test_briefly().await,
+            false => self.database.test().await,
+        };
         if let Ok(Some(_)) = result {
             self.neighbours.note_tested(&ANY);
             let period = self.database.idle_period;
@@ -84,5 +97,18 @@ impl Tester {
             self.retrying = Some(turn);
         }
         result
+    }
+
+    /// Leaves out the checks of the server and its catalogs, which take most of the time and are the same from every host.
+    async fn test_briefly(&self) -> Result<Option<Lineage>, Error> {
+        let mut connection = self.database.connect_as_is().await?;
+        let read = async {
+            connection.check_may_write().await?;
+            tables::describe(&mut connection).await
+        };
+        match read.await {
+            Ok((_, identity)) => Ok(Some(identity)),
+            Err(_) => self.database.test().await,
+        }
     }
 }

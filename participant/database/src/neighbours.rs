@@ -146,8 +146,19 @@ impl Neighbours {
             hurry.notified().await;
             server.hurried.clone().acquire_owned().await
         };
+        let usual = async {
+            let (permit, until) = (
+                server.usual.clone().acquire_owned().await,
+                Instant::now() + MAX_TURN / 2,
+            );
+            // Those in a hurry get the server for themselves, for a moment.
+            while self.are_many() && server.hurried.available_permits() < TURNS && Instant::now() < until {
+                sleep(MAX_TURN / 50).await;
+            }
+            permit
+        };
         let permit = tokio::select! {
-            permit = server.usual.clone().acquire_owned() => permit,
+            permit = usual => permit,
             permit = hurried => permit,
         };
         tag.map(|tag| lock(&server.waiting).remove(&tag));

@@ -1,7 +1,7 @@
 //! Tests the databases of a coordinator in a cluster, so that everybody knows before a takeover what it lacks.
 
 use covenant_cluster::Access;
-use covenant_database::{Database, Tester};
+use covenant_database::Tester;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -15,12 +15,12 @@ pub(super) struct Test {
 }
 
 impl Test {
-    pub(super) fn start(name: &str, database: Database, results: &Results) -> Self {
+    pub(super) fn start(name: &str, tester: Tester, results: &Results) -> Self {
         results.send_modify(|all| drop(all.insert(name.to_owned(), Access::Untested)));
         Self {
             name: name.to_owned(),
             results: results.clone(),
-            _task: JoinSet::from_iter([repeat(name.to_owned(), Tester::new(database), results.clone())]),
+            _task: JoinSet::from_iter([repeat(name.to_owned(), tester, results.clone())]),
         }
     }
 }

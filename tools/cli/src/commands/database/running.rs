@@ -1,10 +1,11 @@
 //! Runs the agents of a process, and adds and removes databases when its configuration is read again.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use covenant_database::{Database, Handle, Route, State};
+use covenant_database::{Database, Handle, Route, State, Tester};
 use covenant_rules::Name;
 use futures_util::StreamExt;
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -108,11 +109,16 @@ impl Running {
         }
         let before = all.len();
         for (name, database, tested) in added {
-            all.entry(name.to_string()).or_insert_with(|| Agent {
+            let Entry::Vacant(place) = all.entry(name.to_string()) else {
+                continue;
+            };
+            let handle = Handle::start(name.clone(), database, self.route.clone());
+            let tester = tested.map(|one| Tester::new(one, handle.state()));
+            place.insert(Agent {
                 address: wanted[name.as_str()].clone(),
-                _test: (tested.zip(self.tests.as_ref()))
+                _test: (tester.zip(self.tests.as_ref()))
                     .map(|(one, results)| Test::start(name.as_str(), one, results)),
-                handle: Handle::start(name, database, self.route.clone()).into(),
+                handle: handle.into(),
                 leaving: None,
             });
         }
