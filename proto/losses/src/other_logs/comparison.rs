@@ -261,13 +261,12 @@ impl Comparison<'_> {
         }
         span.participants.sort();
         record.settled &= until.is_none();
+        let until = until.max(millis(span.until)).max(this.stored).unwrap_or(0);
         record.loss = Some(Loss {
             id: id(OLDER, self.lineage),
             database: name.to_string(),
             time: this.stored.map(timestamp),
-            until: Some(timestamp(
-                until.max(millis(span.until)).max(this.stored).unwrap_or(0),
-            )),
+            until: Some(timestamp(until)),
             ..span
         });
         changes.push(record);
