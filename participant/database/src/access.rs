@@ -6,7 +6,8 @@ use covenant_rules::Lineage;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::neighbours::{Instance, Neighbours, Purpose, TEST_PERIOD, Turn};
+use crate::database::TEST_PERIOD;
+use crate::neighbours::{Instance, Neighbours, Purpose, Turn};
 use crate::{Database, Error, State, tables};
 
 /// The pause while a database fails, or has no tables of an agent yet.

@@ -5,7 +5,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `supervisor` | opens one session after another, and stands by while another agent has the name |
+//! | `supervisor`, `state` | opens one session after another, and stands by while another agent has the name |
 //! | `joining` | carries out the reads and writes of a join |
 //! | `other_logs`, `evidence` | store and report what the database remembers of a log that may be lost |
 //! | `session` | runs the state machine, combines its requests into statements, tests that the database can commit, and answers operators' lookups |
@@ -20,7 +20,7 @@
 //! | `tables` | reads and writes the agent's tables, in SQL that all servers understand |
 //! | `snapshot` | reads several databases at one moment, in the process of a reader |
 //! | `quiet`, `position` | make a span without prepared branches, in the process of an operator, and say where it is |
-//! | `connection`, `postgres`, `mysql` | hold what differs between the servers, including the checks |
+//! | `database`, `connection`, `postgres`, `mysql` | hold what differs between the servers, including the checks |
 //!
 //! *Architecture invariant:* a session never reconnects. If it loses the coordinator or any connection to the database,
 //! it ends, and the next one begins with a new state machine and a new Hello. It adds a connection only if that leads to the
@@ -32,6 +32,7 @@ mod blockers;
 mod commands;
 mod connection;
 mod coordinator;
+mod database;
 mod error;
 mod evidence;
 mod glance;
@@ -52,13 +53,15 @@ mod reads;
 mod report;
 mod session;
 pub mod snapshot;
+mod state;
 mod supervisor;
 mod tables;
 mod waits;
 
 pub use access::Tester;
-pub use connection::Database;
 pub use coordinator::Route;
+pub use database::Database;
 pub use error::Error;
 pub use problem::{Checked, Problem};
-pub use supervisor::{Handle, State};
+pub use state::State;
+pub use supervisor::Handle;

@@ -13,6 +13,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::database::TEST_PERIOD;
 use crate::glance::Glance;
 use crate::{Database, Problem};
 
@@ -22,9 +23,6 @@ const TURNS: usize = 8;
 
 /// A turn ends after this time, so that databases which hang do not keep out those that are ready.
 const MAX_TURN: Duration = Duration::from_secs(1);
-
-/// The pause between two tests of a server, and of each login.
-pub(crate) const TEST_PERIOD: Duration = Duration::from_secs(5);
 
 /// An agent and a standby's test do not wait for each other.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]

@@ -23,7 +23,7 @@ use crate::neighbours::{Neighbours, Purpose, Turn};
 use crate::own::{Own, Released};
 use crate::report::Reporter;
 use crate::waits::Watcher;
-use crate::{Database, Error, Route, blockers, leaving, session};
+use crate::{Database, Error, Route, State, blockers, leaving, session};
 
 /// The pauses between two attempts to join. They are short, because prepared branches hold their locks meanwhile.
 const BACKOFF: Backoff = Backoff {
@@ -36,20 +36,6 @@ const STANDBY_PAUSE: Duration = Duration::from_millis(150);
 
 /// After a session that lasted this long, the pauses begin again at the shortest.
 const STABLE_SESSION: Duration = Duration::from_secs(2);
-
-/// What an agent is doing.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum State {
-    /// It has not reached the coordinator yet, or has lost it.
-    Waiting,
-    /// Another agent has the name. This one takes over when that one stops.
-    Standby,
-    /// It has a session, and votes.
-    Joined,
-    /// Its database is unavailable or unsuitable, or the coordinator refuses it. It keeps trying.
-    Failing(String),
-}
 
 /// A running agent. Dropping the handle stops it, which is safe at any moment.
 pub struct Handle {

@@ -5,7 +5,6 @@
 //! connection that they have (A27).
 
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -13,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::work::Work;
 use crate::Error;
 use crate::connection::Connection;
-use crate::neighbours::TEST_PERIOD;
+use crate::database::TEST_PERIOD;
 
 /// How often an idle database logs in although others test its login. A proxy may route each database differently.
 const OWN_LOGIN_PERIOD: Duration = Duration::from_secs(600);
@@ -23,16 +22,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A write that takes longer is reported. It is not given up, because its session would stay on the server.
 const SLOW: Duration = Duration::from_secs(5);
-
-/// Why the last writes failed.
-#[derive(Default)]
-pub(super) struct Health(Mutex<Option<String>>);
-
-impl Health {
-    pub(super) fn problem(&self) -> MutexGuard<'_, Option<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 /// What the session's tests have found so far.
 struct Tests {
@@ -157,7 +146,7 @@ impl Work<'_> {
     }
 
     fn show(&self, problem: Option<String>) {
-        if std::mem::replace(&mut *self.health.problem(), problem.clone()) != problem {
+        if std::mem::replace(&mut *self.problem(), problem.clone()) != problem {
             self.stirred.notify_one();
         }
     }

@@ -207,7 +207,7 @@ impl<'a> Session<'a> {
                 // The coordinator's clock decides what is overdue.
                 () = &mut sweep, if !self.is_asking_for_log => {
                     self.pace.begin();
-                    self.reporter.show_problem(self.work.health.problem().clone());
+                    self.reporter.show_problem(self.work.problem().clone());
                     self.is_asking_for_log = true;
                     let (role, asked) = (self.attestations.role(), Instant::now());
                     self.start(coordinator.log_as(role).map(move |log| Done::Log(asked, log)));

@@ -2,6 +2,8 @@
 //!
 //! It checks that the database was not restored before it votes, and at each sweep.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use covenant_agent::progress::{MAX_RELEASED, Release};
 use covenant_agent::xa::XaId;
 use covenant_agent::{Answer, BranchId, Marks, Task};
@@ -9,7 +11,6 @@ use covenant_proto::v1::BranchResolution;
 use covenant_rules::{Decision, Floor, Lineage, UnixMillis, Xid};
 use tokio::sync::{Notify, Semaphore};
 
-use super::health::Health;
 use super::pool::{MAX_CONNECTIONS, Pool};
 use super::progress::{Step, Writer};
 use crate::activity::Activity;
@@ -55,7 +56,8 @@ pub(super) struct Work<'a> {
     /// Ends a rest of the sweeps.
     pub(super) stirred: Notify,
     pub(super) tables: Tables,
-    pub(super) health: Health,
+    /// Why the last tests of the database failed.
+    problem: Mutex<Option<String>>,
     pub(super) progress: Writer,
     /// Whether the database had marks of other logs when the session began.
     has_other_logs: bool,
@@ -82,7 +84,7 @@ impl<'a> Work<'a> {
             activity,
             stirred: Notify::new(),
             tables,
-            health: Health::default(),
+            problem: Mutex::default(),
             progress,
             has_other_logs,
             instance,
@@ -91,6 +93,10 @@ impl<'a> Work<'a> {
             writers: Semaphore::new(MAX_WRITERS),
             calls: Semaphore::new(MAX_CALLS),
         }
+    }
+
+    pub(super) fn problem(&self) -> MutexGuard<'_, Option<String>> {
+        self.problem.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keeps the pool at its size, until it finds that the session must end.
@@ -261,7 +267,7 @@ impl<'a> Work<'a> {
         let leftovers = self.progress.rules().leftovers(sweep.now);
         let scan = async |connection: &mut Connection| {
             if sweep.checks {
-                connection.check_again(self.database).await?;
+                connection.check_again(self.database.mysql().as_deref()).await?;
             }
             if !sweep.is_brief {
                 self.progress.store(connection, sweep.progress).await?;

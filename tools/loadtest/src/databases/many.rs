@@ -16,7 +16,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::concurrency_at_most;
-use super::shards::Shards;
+use super::shards::{Many, Shards};
 use super::sides::Application;
 use crate::options::Options;
 use crate::postgres::{self, Caller, DATABASES};
@@ -46,18 +46,6 @@ const OUTAGE: &[Column] = &[
     column("ORDERS GO ON AFTER MS", "orders_after_ms").right(),
     column("ALL JOINED AFTER MS", "joined_after_ms").right(),
 ];
-
-/// The options of this benchmark.
-pub struct Many<'a> {
-    /// How many databases there are.
-    pub count: u32,
-    /// Whether they are in MariaDB or MySQL.
-    pub is_mariadb: bool,
-    /// The etcd of an owner and a standby. Without it, one coordinator has its log on disk.
-    pub etcd: Option<&'a str>,
-    /// The coordinators' `agents.idle_check_period_ms`.
-    pub idle_check_period: Duration,
-}
 
 #[derive(Default, Serialize)]
 struct Size {

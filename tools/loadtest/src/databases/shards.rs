@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::time::Duration;
 
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::output::say;
@@ -12,10 +13,21 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use tokio_postgres::Client;
 
-use super::many::Many;
 use super::room;
 use super::stores::{create, mariadb_failed};
 use crate::postgres::{self, DATABASES, failed};
+
+/// The options of the benchmark of many databases.
+pub struct Many<'a> {
+    /// How many databases there are.
+    pub count: u32,
+    /// Whether they are in MariaDB or MySQL.
+    pub is_mariadb: bool,
+    /// The etcd of an owner and a standby. Without it, one coordinator has its log on disk.
+    pub etcd: Option<&'a str>,
+    /// The coordinators' `agents.idle_check_period_ms`.
+    pub idle_check_period: Duration,
+}
 
 enum Engine {
     /// It has a connection to each database with accounts.
