@@ -441,7 +441,7 @@ type LogEvidence struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// From this mark on, no proof was deleted without its partners being stored; absent: an older version stored the mark.
 	PartnersSince *Floor `protobuf:"bytes,1,opt,name=partners_since,json=partnersSince,proto3" json:"partners_since,omitempty"`
-	// At most 256.
+	// At most 2,048.
 	Partners []*Partner `protobuf:"bytes,2,rep,name=partners,proto3" json:"partners,omitempty"`
 	// Whether a later log has closed it, and it has stored nothing since.
 	Closed bool `protobuf:"varint,3,opt,name=closed,proto3" json:"closed,omitempty"`

@@ -1751,7 +1751,7 @@ func (x *GetCommittedOperationResponse) GetOperation() []byte {
 // One frame from an agent.
 type AttendRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Sent about once a second. It replaces the previous report.
+	// Sent after each sweep: about once a second, or more rarely while the agent is idle. It replaces the previous report.
 	Report *AgentReport `protobuf:"bytes,1,opt,name=report,proto3" json:"report,omitempty"`
 	// The results of admin commands.
 	Results       []*BranchCommandResult `protobuf:"bytes,2,rep,name=results,proto3" json:"results,omitempty"`

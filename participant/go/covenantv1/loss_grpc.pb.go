@@ -228,7 +228,8 @@ type InventoryServiceClient interface {
 	ReportInventory(ctx context.Context, in *ReportInventoryRequest, opts ...grpc.CallOption) (*ReportInventoryResponse, error)
 	// Lists the commits that the database has acknowledged and another participant has not. Their proofs are kept (A10).
 	ListUnfinished(ctx context.Context, in *ListUnfinishedRequest, opts ...grpc.CallOption) (*ListUnfinishedResponse, error)
-	// Returns the oldest request that waits for this agent. An agent calls it at each sweep.
+	// Returns the oldest request that waits for this agent. It waits for as many milliseconds as the header
+	// `covenant-wait` gives.
 	TakeLookup(ctx context.Context, in *TakeLookupRequest, opts ...grpc.CallOption) (*TakeLookupResponse, error)
 	// Answers that request.
 	AnswerLookup(ctx context.Context, in *AnswerLookupRequest, opts ...grpc.CallOption) (*AnswerLookupResponse, error)
@@ -304,7 +305,8 @@ type InventoryServiceServer interface {
 	ReportInventory(context.Context, *ReportInventoryRequest) (*ReportInventoryResponse, error)
 	// Lists the commits that the database has acknowledged and another participant has not. Their proofs are kept (A10).
 	ListUnfinished(context.Context, *ListUnfinishedRequest) (*ListUnfinishedResponse, error)
-	// Returns the oldest request that waits for this agent. An agent calls it at each sweep.
+	// Returns the oldest request that waits for this agent. It waits for as many milliseconds as the header
+	// `covenant-wait` gives.
 	TakeLookup(context.Context, *TakeLookupRequest) (*TakeLookupResponse, error)
 	// Answers that request.
 	AnswerLookup(context.Context, *AnswerLookupRequest) (*AnswerLookupResponse, error)
