@@ -14,11 +14,8 @@ use crate::prepared::Prepared;
 use crate::{Database, Error, mysql};
 
 /// The pause between two glances. A first deadlock is still broken within a second: MySQL and MariaDB round this up to
-/// two slots of 150 ms, and need three more if the blocker is a prepared branch.
-const PAUSE: Duration = Duration::from_millis(280);
-
-/// One glance in so many also lists the prepared transactions, so that this happens as often as a sweep.
-const GLANCES_PER_LIST: u32 = 3;
+/// three slots of 150 ms, and need three more if the blocker is a prepared branch.
+const PAUSE: Duration = Duration::from_millis(320);
 
 /// Stands for every database, because MySQL and MariaDB do not say in which one a transaction was prepared.
 const ANYWHERE: &str = "";
@@ -101,7 +98,9 @@ impl Glances {
         if self.count == 0 {
             self.list(connection, &mut glance).await?;
         }
-        (self.has_begun, self.count) = (true, (self.count + 1) % GLANCES_PER_LIST);
+        // So the prepared transactions are listed once in every second, as by a sweep.
+        let glances_per_list = if self.of_mysql.is_some() { 2 } else { 3 };
+        (self.has_begun, self.count) = (true, (self.count + 1) % glances_per_list);
         Ok((glance, refusal))
     }
 
