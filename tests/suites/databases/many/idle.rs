@@ -6,6 +6,7 @@ use futures_util::future::try_join_all;
 
 use super::*;
 use crate::databases::agent::{LONG, has_no_proofs};
+use crate::databases::operators::Visitor;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a27_orphans_and_other_programs_transactions_are_found_in_every_idle_database() -> Result<()> {
@@ -152,6 +153,13 @@ async fn a27_few_log_in_and_yet_a_database_that_refuses_logins_is_shown_first() 
     );
     ran.says(&["2 more rows"])?;
     assert_eq!(first_words("status -o wide").await?.0.len(), words.len() + 2);
+
+    let page = Visitor::of(&crowd.coordinator).await?.get("/").await?;
+    let (_, table) = page.rsplit_once(">Databases<").context("no table of databases")?;
+    let mut all = crowd.servers.concat();
+    all.sort_by_key(|one| table.find(&one.name));
+    let first = [&all[0].name, &all[1].name];
+    assert_eq!(first, [&orders.name, &stock.name]);
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! Servers with so many databases that their agents share their work (A27). `covenant bench --many-databases` has the costs.
 
+mod cluster;
 mod idle;
 mod reload;
 mod starts;
@@ -25,8 +26,8 @@ impl Crowd {
     async fn start(period: &str, prepare: impl AsyncFn(&Database) -> Result<String>) -> Result<Self> {
         let (directory, mut servers) = (scratch()?, [Vec::new(), Vec::new()]);
         let firsts = Setup::default().servers().await?;
-        let mut launch =
-            Launch::coordinator(directory.path())?.argument(format!("--idle-check-period={period}"));
+        let launch = Launch::coordinator(directory.path())?.argument("--page=127.0.0.1:0");
+        let mut launch = launch.argument(format!("--idle-check-period={period}"));
         for (first, all) in [firsts.0, firsts.1].iter().zip(&mut servers) {
             for at in 0..COUNT {
                 let database = first.another(&format!("{}{at:02}", first.name)).await?;

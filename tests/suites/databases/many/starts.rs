@@ -1,4 +1,4 @@
-//! A start with more databases than the old limit of 256.
+//! Starts with hundreds of databases, and without the many that a coordinator had.
 
 use covenant_tests::databases::STOCK;
 
@@ -54,5 +54,28 @@ async fn a27_all_join_without_a_flood_and_the_one_that_a_commit_waits_for_comes_
         .await?;
     let most: usize = most[0][1].parse()?;
     ensure!(most < NAMES + 50, "there were {most} connections at once");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reconcile_names_each_of_many_databases_that_have_commits_and_are_away() -> Result<()> {
+    const USED: usize = COUNT - 2;
+    let mut crowd = Crowd::plain("60s").await?;
+    for at in 0..USED {
+        crowd
+            .insert(at, 1, LONG)
+            .await?
+            .execute()
+            .await?
+            .is("COMMITTED")?;
+    }
+    crowd.coordinator.stop_cleanly().await?;
+    let bare = crowd.coordinator.launch().without("--database");
+    let bare = bare.without("--idle-check-period").start().await?;
+    let report = bare.json(1, "reconcile").await?;
+    let mut named = report.column("differences", "participant")?;
+    named.sort_unstable();
+    let used = crowd.servers.iter().flat_map(|all| &all[..USED]);
+    assert_eq!(named, Vec::from_iter(used.map(|one| one.name.as_str())));
     Ok(())
 }

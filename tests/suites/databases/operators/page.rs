@@ -11,8 +11,12 @@ pub(crate) struct Visitor {
 
 impl Visitor {
     pub(crate) async fn sign_in(databases: &Databases) -> Result<Self> {
+        Self::of(&databases.coordinator).await
+    }
+
+    pub(crate) async fn of(coordinator: &Server) -> Result<Self> {
         let anne = Self {
-            url: databases.coordinator.ready().text("page")?.to_owned(),
+            url: coordinator.ready().text("page")?.to_owned(),
             cookies: scratch()?,
         };
         anne.fetch("/sign-in", "-d name=anne").await?;
