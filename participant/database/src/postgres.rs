@@ -64,11 +64,16 @@ const WRITE_IN_PLACE: &str = "
         ARRAY(SELECT setrole || ' ' || setconfig::text FROM pg_db_role_setting WHERE setdatabase = d.oid ORDER BY setrole))
     FROM pg_database d, covenant_agent.mark m WHERE datname = current_database() AND tag = $1 AND log = $2 FOR KEY SHARE OF m";
 
-/// It reads the locks only if the role may not see the activity of some session.
+/// It reads the locks only if the role may not see the activity of some session. The last condition runs first, and spares
+/// the server a row for each session while nobody waits.
 const DATABASES_WITH_WAITS: &str = "
     SELECT DISTINCT datname::text FROM pg_stat_activity WHERE datname IS NOT NULL AND CASE WHEN state IS NOT NULL
         THEN wait_event_type = 'Lock' AND coalesce(query_start < clock_timestamp() - $1::int8 * interval '1 ms', true)
-        ELSE usesysid IS NOT NULL AND pid IN (SELECT pid FROM pg_locks WHERE NOT granted) END";
+        ELSE usesysid IS NOT NULL AND pid IN (SELECT pid FROM pg_locks WHERE NOT granted) END
+    AND EXISTS (SELECT FROM pg_stat_get_backend_idset() id WHERE CASE
+        WHEN pg_stat_get_backend_start(id) IS NOT NULL THEN pg_stat_get_backend_wait_event_type(id) = 'Lock'
+        WHEN pg_stat_get_backend_dbid(id) <> 0 AND pg_stat_get_backend_userid(id) <> 0
+        THEN EXISTS (SELECT FROM pg_locks WHERE NOT granted) END)";
 
 const HAS_IDENTITY: &str = "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
      WHERE nspname = 'covenant_agent' AND relname = 'identity' AND has_table_privilege(c.oid, 'SELECT')";
