@@ -88,7 +88,12 @@ async fn a_short_bench_of_snapshots_takes_one_in_each_turn() -> Result<()> {
 
 #[tokio::test]
 async fn a_short_bench_of_many_databases_measures_three_sizes_and_an_outage() -> Result<()> {
-    for flags in ["1", "20 --databases", "20 --idle-check-period 1s"] {
+    for flags in [
+        "1",
+        "20 --databases",
+        "20 --idle-check-period 1s",
+        "20 --etcd http://127.0.0.1:1",
+    ] {
         covenant("bench --many-databases").words(flags).exits(2).await?;
     }
     let etcd = covenant_tests::etcd::Etcd::start(1, "").await?;

@@ -79,6 +79,10 @@ pub async fn measure_many_databases(
     many: &Many<'_>,
 ) -> Result<(Object, Vec<Table>), Failure> {
     let callers = concurrency_at_most(options.load.concurrency.unwrap_or(DEFAULT_CONCURRENCY))?;
+    // The coordinator would say so only after all databases have been created.
+    if many.etcd.is_some_and(|url| !url.starts_with("etcd://")) {
+        return Err(Failure::usage("CONFIG", "give --etcd as etcd://HOST:PORT"));
+    }
     let accounts = options.load.accounts.max(callers);
     let directory = temp_dir::make_shared("covenant-bench-")?;
     let log = |url: &str| {

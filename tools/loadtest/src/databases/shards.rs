@@ -122,9 +122,11 @@ impl Shards {
     /// Removes the dead rows of earlier turns, so that the turns do not get slower. InnoDB does that by itself.
     pub(super) async fn tidy(&self) -> Result<(), Failure> {
         if let Engine::Postgres(clients, _) = &self.engine {
+            // Vacuuming the shared catalogs too would make every session of the server plan its statements again.
+            let vacuum = "VACUUM accounts, covenant_agent.proof, covenant_agent.mark";
             for (client, sql) in clients
                 .iter()
-                .flat_map(|one| [(one, "VACUUM"), (one, "CHECKPOINT")])
+                .flat_map(|one| [(one, vacuum), (one, "CHECKPOINT")])
             {
                 client.batch_execute(sql).await.map_err(failed)?;
             }
