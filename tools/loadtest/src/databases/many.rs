@@ -79,23 +79,12 @@ pub async fn measure_many_databases(
     many: &Many<'_>,
 ) -> Result<(Object, Vec<Table>), Failure> {
     let callers = concurrency_at_most(options.load.concurrency.unwrap_or(DEFAULT_CONCURRENCY))?;
-    // The coordinator would say so only after all databases have been created.
-    if many.etcd.is_some_and(|url| !url.starts_with("etcd://")) {
-        return Err(Failure::usage("CONFIG", "give --etcd as etcd://HOST:PORT"));
-    }
     let accounts = options.load.accounts.max(callers);
     let directory = temp_dir::make_shared("covenant-bench-")?;
-    let log = |url: &str| {
-        format!(
-            "{}/bench-{}",
-            url.trim_end_matches('/'),
-            covenant_client::unix_now()
-        )
-    };
     let mut bench = Bench {
         coordinators: Vec::new(),
         addresses: Vec::new(),
-        log: many.etcd.map(log),
+        log: many.etcd.map(new_log).transpose()?,
         shards: Shards::start(directory.path(), many, callers, accounts).await?,
         many,
         directory,
@@ -151,6 +140,15 @@ pub async fn measure_many_databases(
         .with("sizes", &sizes)
         .with_object("outage", outage);
     Ok((report, tables))
+}
+
+/// A coordinator would refuse a wrong URL too, but only after all databases have been created.
+fn new_log(etcd: &str) -> Result<String, Failure> {
+    if !etcd.starts_with("etcd://") {
+        return Err(Failure::usage("CONFIG", "give --etcd as etcd://HOST:PORT"));
+    }
+    let now = covenant_client::unix_now();
+    Ok(format!("{}/bench-{now}", etcd.trim_end_matches('/')))
 }
 
 fn rounded(value: f64) -> f64 {
