@@ -144,11 +144,13 @@ fn listed(id: &str, database: &str, operation: &[u8]) -> Vec<String> {
     branches.into_iter().flatten().map(text).collect()
 }
 
-/// Whether the agent has acknowledged the commit of this very branch. `view` must have its operations.
+/// Whether the agent has acknowledged the commit of this very branch. `view` must have its operations. The state is unknown
+/// if the database has lost that commit since, and its agent's last report may then be older than the commit.
 fn is_acknowledged(branch: &DatabaseBranch, view: &View) -> bool {
+    let is_lost = |state| state == BranchState::Unknown && view.outcome() == Outcome::Committed;
     view.branches.iter().any(|one| {
         one.participant == branch.database
-            && one.state() == BranchState::Committed
+            && (one.state() == BranchState::Committed || is_lost(one.state()))
             && !is_resource_list(&one.operation)
             && listed(&view.transaction_id, &one.participant, &one.operation).contains(&branch.xa_id)
     })

@@ -23,13 +23,16 @@ fn branch(database: &str, number: u64, state: State) -> DatabaseBranch {
 
 #[test]
 fn a_branch_is_listed_and_counted_once() {
-    use BranchState::{Committed, Committing};
+    use BranchState::{Committed, Committing, Unknown};
     for (at_coordinator, number, state, expected) in [
         (None, 1, State::Prepared, (1, 1, false)),
         (Some(Committing), 1, State::Prepared, (0, 0, false)),
         (Some(Committing), 1, State::Stuck, (1, 0, true)),
         // The report is older than the acknowledgement.
         (Some(Committed), 1, State::Prepared, (0, 0, false)),
+        // The database was restored before its agent could report again.
+        (Some(Unknown), 1, State::Prepared, (0, 0, false)),
+        (Some(Unknown), 1, State::Undecided, (1, 1, false)),
         // The commit left this branch out, so it waits for the sweep.
         (Some(Committed), 2, State::Prepared, (1, 1, false)),
         (Some(Committed), 1, State::Lost, (1, 0, false)),
@@ -43,6 +46,7 @@ fn a_branch_is_listed_and_counted_once() {
         });
         let view = View {
             transaction_id: ID.to_owned(),
+            outcome: Outcome::Committed.into(),
             branches: Vec::from_iter(status),
             ..View::default()
         };
