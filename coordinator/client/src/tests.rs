@@ -13,7 +13,7 @@ use covenant_proto::v1;
 use script::Act::{Answer, Fail, Hang, Refuse};
 use script::{Act, Script, client, listen, serve};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::TcpSocket;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::Code::{self, AlreadyExists, InvalidArgument};
 use v1::Outcome::{Aborted, Committed, Expired, InProgress, NotFound, Unknown};
@@ -142,9 +142,10 @@ async fn a_refused_connection_was_surely_never_sent() {
 
 #[tokio::test]
 async fn a_coordinator_that_comes_up_within_the_timeout_gets_the_send() {
-    let (listener, endpoint) = listen().await;
-    let address = listener.local_addr().unwrap();
-    drop(listener);
+    // A bound socket refuses connections until it listens, and keeps its port from other tests meanwhile.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let endpoint = format!("http://{}", socket.local_addr().unwrap());
     let script = Script::default();
     let refused = Arc::new(tokio::sync::Notify::new());
     let seen = refused.clone();
@@ -156,7 +157,7 @@ async fn a_coordinator_that_comes_up_within_the_timeout_gets_the_send() {
     tokio::time::timeout(LONG, refused.notified())
         .await
         .expect("a first try that is refused");
-    serve(&script, TcpListener::bind(address).await.unwrap());
+    serve(&script, socket.listen(16).unwrap());
     assert!(matches!(calling.await.unwrap(), Ok(Outcome::Committed(_))));
     assert_eq!(script.sends(), 1);
 }

@@ -106,19 +106,22 @@ async fn all_addresses_of_a_name_are_asked_and_a_single_machine_is_not_as_root()
     plan.coordinator = plan.coordinator.watched()?;
     let mut cluster = plan.start().await?;
     let hosts = cluster.directory().join("hosts");
-    std::fs::write(&hosts, "127.0.0.2 many\n127.0.0.1 many one\n::1 one\n")?;
+    // The coordinator's port is reserved only on 127.0.0.1, so no other test may use the other addresses. Each client
+    // has its own, because a child that another test is starting may hold a closed listener for a moment.
+    let names = "127.0.0.3 many\n127.0.0.4 more\n127.0.0.1 many more one\n::1 one\n";
+    std::fs::write(&hosts, names)?;
     let with_hosts =
         || program(r#"unshare --mount sh -c 'mount --bind "$0" /etc/hosts && exec "$@"'"#).arg(&hosts);
     let command = |line: String| anyhow::Ok(with_hosts().arg(binary()?).words(line).exits(0));
     let [port, ledger] = [&cluster.coordinator, &cluster.ledger_a].map(|one| one.launch().address().port());
     let script = format!(
-        "from covenant_participant import Dialer\nwith Dialer('http://many:{port}').connect() as to: to.unary_unary('/covenant.v1.OperatorService/GetFigures')(b'')"
+        "from covenant_participant import Dialer\nwith Dialer('http://more:{port}').connect() as to: to.unary_unary('/covenant.v1.OperatorService/GetFigures')(b'')"
     );
     let in_rust = command(format!("tx list --endpoint http://many:{port}"))?;
     let in_python = with_hosts().arg(python::python().await?).args(["-c", &script]);
-    for client in [in_rust, in_python.exits(0)] {
+    for (client, address) in [(in_rust, "127.0.0.3"), (in_python.exits(0), "127.0.0.4")] {
         // Like a frozen server, it accepts connections and says nothing.
-        let silent = tokio::net::TcpListener::bind(("127.0.0.2", port)).await?;
+        let silent = tokio::net::TcpListener::bind((address, port)).await?;
         // An answer of the owner would end the search, possibly before the other address is dialled.
         cluster.coordinator.process().pause()?;
         let is_dialled = async {
