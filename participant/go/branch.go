@@ -150,10 +150,11 @@ func (b *branch) open(ctx context.Context, children int, u use) *Error {
 	}
 }
 
-// countIfWriter notes a branch that is certain to be prepared, as any in MySQL is. It fails if no commit could list them all.
-func (b *branch) countIfWriter() *Error {
+// countIfWriter notes a branch that has written. It fails if no commit could list them all.
+// MySQL does not say whether a branch has written, so the caller says whether it counts there.
+func (b *branch) countIfWriter(inMySQL bool) *Error {
 	t := b.transaction
-	if b.isCounted || t.isTest || !b.hasWritten && !b.pool.isMySQL {
+	if b.isCounted || t.isTest || !b.hasWritten && (!b.pool.isMySQL || !inMySQL) {
 		return nil
 	}
 	if b.isCounted = true; t.writers.Add(1) <= maxWrittenDatabases {

@@ -149,7 +149,7 @@ func (t *transaction) prepare(treeText string) (map[string][]byte, *Error) {
 		return nil, err
 	}
 	for _, b := range t.branches {
-		if err := b.countIfWriter(); err != nil {
+		if err := b.countIfWriter(true); err != nil {
 			return nil, err
 		}
 	}

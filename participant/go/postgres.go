@@ -196,7 +196,7 @@ func (p *postgresSession) prepare(ctx context.Context, always bool) *Error {
 		return p.explainOwn(err)
 	case holdings == "proof":
 		p.hasWritten = true
-		if err := p.countIfWriter(); err != nil {
+		if err := p.countIfWriter(false); err != nil {
 			return err
 		}
 		return p.prepareAfter(ctx)

@@ -266,7 +266,7 @@ func (s *statement) end(err error) {
 			b.report(t.failureCode(unanswered(b.name, err)))
 		}
 		_ = t.fail(cmp.Or(t.interruption(err), unanswered(b.name, err))) // The application gets the driver's own error.
-	} else if failure := cmp.Or(b.session.saw(s.query, err), t.deadlockBehind(err), b.countIfWriter()); failure != nil {
+	} else if failure := cmp.Or(b.session.saw(s.query, err), t.deadlockBehind(err), b.countIfWriter(err == nil && surelyWrites(s.query))); failure != nil {
 		if failure = t.fail(failure); weight(failure) >= weightOfDeadlock {
 			s.err = failure
 		}

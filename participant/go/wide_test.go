@@ -37,6 +37,7 @@ func TestOneWrittenDatabaseTooManyIsRefusedAtOnce(t *testing.T) {
 			each(ctx, read, shards...)
 			each(ctx, write, shards[:most]...)
 			succeed(t, s.insert(ctx, 1, shards[0]))
+			each(ctx, read, last)
 			isKind(t, Nested(ctx, "", func(ctx context.Context) error {
 				isKind(t, s.exec(ctx, last, write), ErrMisuse, refusal)
 				return nil
@@ -44,6 +45,13 @@ func TestOneWrittenDatabaseTooManyIsRefusedAtOnce(t *testing.T) {
 			return nil
 		})
 	}
+
+	// A commit prepares a branch in MySQL even if it has only read.
+	s.refused(ErrMisuse, refusal, func(ctx context.Context) error {
+		each(ctx, write, shards[:most]...)
+		each(ctx, read, "stock")
+		return nil
+	})
 
 	// Only the commit learns of these writes. Preparing them would use up max_prepared_transactions, with another error.
 	s.refused(ErrMisuse, refusal, func(ctx context.Context) error {

@@ -84,6 +84,11 @@ pub(crate) trait Session: Any + Send {
     /// Whether `prepare` will prepare the branch even without `always`.
     fn will_prepare(&self) -> bool;
 
+    /// Whether the branch is known to have written, now that this statement has succeeded.
+    fn is_writer_after(&self, _text: &Text<'_>) -> bool {
+        self.will_prepare()
+    }
+
     /// Makes `will_prepare` exact, and lets the branch commit without a proof. Not every kind of database can.
     fn check_as_unprepared(&mut self) -> Option<BoxFuture<'_, Result<(), Error>>> {
         None

@@ -56,6 +56,7 @@ def test_one_written_database_too_many_is_refused_at_once(wide: Covenant, last: 
         insert(tx, 1, (SHARDS[0],))
         tx.connection("prices").execute("SET TRANSACTION READ ONLY")
         tx.connection("prices").execute(READ)
+        tx.connection(last).execute(READ)
         with refused():
             tx.connection(last).execute(WRITE)
         has_gone_on = True

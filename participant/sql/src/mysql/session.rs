@@ -378,6 +378,10 @@ impl Session for MySqlSession {
         true
     }
 
+    fn is_writer_after(&self, text: &Text<'_>) -> bool {
+        text.begins_with(&["INSERT", "UPDATE", "DELETE", "REPLACE"])
+    }
+
     fn claim<'a>(&'a mut self, key: &'a str, wait: Duration) -> BoxFuture<'a, Result<Option<String>, Error>> {
         Box::pin(async move {
             // The claim is the first statement, so going back to the session's timeouts and the plan's loses nothing.

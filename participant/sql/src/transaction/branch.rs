@@ -197,7 +197,12 @@ impl Turn<'_> {
         };
         branch.failures().follow(text, result.is_ok());
         let error = match result {
-            Ok(value) if self.slot.as_ref().is_some_and(|session| session.will_prepare()) => {
+            Ok(value)
+                if self
+                    .slot
+                    .as_ref()
+                    .is_some_and(|session| session.is_writer_after(text)) =>
+            {
                 return shared.count_writer(branch).map(|()| value);
             }
             Ok(value) => return Ok(value),

@@ -64,7 +64,7 @@ pub(super) struct State {
     pub(super) phase: Phase,
     /// At most one for each database.
     pub(super) branches: Vec<Arc<Branch>>,
-    /// How many of them are certain to be prepared.
+    /// How many of them are known to have written.
     writers: usize,
     pub(super) levels: Levels,
     /// How many children have ended without their databases knowing yet.
@@ -263,7 +263,7 @@ impl Shared {
         changed.flatten()
     }
 
-    /// Notes that this branch will be prepared. It fails the transaction as soon as its commit could not name them all.
+    /// Notes that this branch has written. It fails the transaction as soon as its commit could not name them all.
     pub(super) fn count_writer(&self, branch: &Branch) -> Result<(), Error> {
         if branch.is_writer.swap(true, SeqCst) {
             return Ok(());

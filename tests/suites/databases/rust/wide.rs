@@ -1,7 +1,7 @@
 //! Transactions over many databases.
 
 use covenant_sql::Covenant;
-use covenant_tests::databases::{Database, ORDERS};
+use covenant_tests::databases::{Database, ORDERS, STOCK};
 use covenant_tests::prelude::*;
 
 use super::fails;
@@ -48,4 +48,32 @@ async fn only_the_databases_that_it_writes_to_count_and_one_too_many_is_refused_
     server.nothing_prepared().await?;
     assert_eq!(server.number("SELECT count(*) FROM item").await?, MOST as i64);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn in_mysql_reads_do_not_count_before_a_commit() -> Result<()> {
+    let (server, directory) = (
+        Database::mysql(STOCK, &["max_connections=600"]).await?,
+        scratch()?,
+    );
+    server.run("CREATE TABLE item (n int)").await?;
+    let names = Vec::from_iter((0..=MOST).map(|at| format!("shard{at}")));
+    let with = |launch: Launch, name| launch.argument(format!("--database={name}={}", server.url()));
+    let launch = names.iter().fold(Launch::coordinator(directory.path())?, with);
+    let mut builder = Covenant::builder(covenant_client::Client::with_link(launch.link()?));
+    let coordinator = launch.start().await?;
+    eventually(async || coordinator.covenant("status").json(0).await?.has("joined=47")).await?;
+    for name in &names {
+        builder = builder.mysql(name, server.mysql_pool()?);
+    }
+    let covenant = builder.timeout(WAIT_LIMIT).build()?;
+    let (tx, write) = (covenant.begin(), "INSERT INTO item VALUES (1)");
+    for name in &names {
+        tx.mysql(name).await?.query_drop("SELECT 1").await?;
+    }
+    for name in &names[..MOST] {
+        tx.mysql(name).await?.query_drop(write).await?;
+    }
+    let written = tx.mysql(&names[MOST]).await?.query_drop(write).await;
+    fails(written, &["Misuse", "more than 46 databases"])
 }

@@ -148,8 +148,8 @@ class MysqlBranch(Branch):
         return self.state.is_coordinated and not (self._has_session_row or self._is_read_only)
 
     def count_if_writer(self) -> None:
-        # A read-only branch cannot insert that row, and an untouched one may still be declared read-only.
-        if self._has_session_row and self.is_touched:
+        # A read-only branch cannot insert that row. One that only reads counts at the commit, which may never come.
+        if self._has_session_row and _CHANGES.match(first_word(self._sql)):
             self.state.count_writer(self.name)
 
     def needs_announcement(self) -> bool:

@@ -60,6 +60,9 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   /** A commit would prepare and list it, whatever {@link #hasWritten} says. */
   volatile boolean mustBeListed;
 
+  /** It is in MySQL or MariaDB and not read-only, so a commit prepares it even without a write. */
+  volatile boolean isWritable;
+
   /** How many nested transactions have their savepoints here. */
   private int depth;
 

@@ -268,7 +268,7 @@ final class Completion {
   private static void prepare(Branch branch, boolean always) {
     try {
       branch.announce();
-      branch.mustBeListed |= always;
+      branch.mustBeListed |= always || branch.isWritable;
       branch.core.checkWidth();
       branch.prepare(always);
     } catch (SQLException | RuntimeException e) {

@@ -186,8 +186,8 @@ final class Core {
     }
     Set<String> listed = new HashSet<>(work.databases());
     for (Branch one : branches) {
-      if (one.mustBeListed
-          || (one instanceof PostgresBranch && one.hasWritten && !one.isReadOnly)) {
+      boolean mayWrite = one instanceof PostgresBranch ? !one.isReadOnly : one.isWritable;
+      if (one.mustBeListed || (one.hasWritten && mayWrite)) {
         listed.add(one.name);
       }
     }

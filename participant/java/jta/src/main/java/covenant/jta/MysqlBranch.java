@@ -82,7 +82,7 @@ final class MysqlBranch extends Branch {
       if (state.isCoordinated() && !isReadOnly) {
         sessionRows.insertAfter(lowering);
         // The server has taken a write, so nobody has declared the branch read-only.
-        mustBeListed = true;
+        isWritable = true;
       } else {
         run(lowering);
       }

@@ -95,9 +95,14 @@ class WideTest extends WithItems {
     assertCode("TOO_LARGE", () -> sql(MOST, insert(MOST)));
     assertDoomed();
 
-    // MySQL and MariaDB prepare every branch that is not declared read-only.
     beginFull("");
-    assertCode("TOO_LARGE", () -> shop.sql("stock", "SELECT 1"));
+    shop.sql("stock", "SELECT 1");
+    assertCode("TOO_LARGE", () -> shop.insert("stock", 1));
+    assertDoomed();
+
+    // A commit in MySQL and MariaDB prepares every branch that is not declared read-only.
+    beginFull("");
+    shop.sql("stock", "SELECT 1");
     assertDoomed();
 
     // A receipt counts once no child can drop it.
