@@ -35,7 +35,23 @@ const SPAN_DETAIL: &str = "the log has lost the commits of this time, and anothe
     failed over or was restored, compare your own tables and correct its keys; if not, it lacks nothing";
 const FULL_DETAIL: &str = "the log has lost the commits of this time, and too many other databases have newer ones to compare \
     them all. If this one failed over or was restored, compare your own tables and correct its keys; if not, it lacks nothing";
+/// Follows [`PARTNER_DETAIL`], which says more than [`FULL_DETAIL`] would.
+const FULL_ENDING: &str = ". There are too many other databases to compare them all";
 const NAMED_DETAIL: &str = "the log has lost this commit, and this database has no trace of it; check whether the transaction used it";
+
+/// Whether a span is compared with no further database. A settled one is, until something reopens it.
+fn is_full(span: &Loss, stays_settled: bool) -> bool {
+    span.detail == FULL_DETAIL
+        || span.detail.ends_with(FULL_ENDING)
+        || span.participants.len() >= MAX_WITNESSES && !stays_settled
+}
+
+fn full_detail(span: &Loss) -> String {
+    match &*span.detail {
+        PARTNER_DETAIL => [PARTNER_DETAIL, FULL_ENDING].concat(),
+        _ => FULL_DETAIL.into(),
+    }
+}
 
 /// Takes an unsettled span off the list, with the transactions that were listed beside it.
 pub(super) fn withdraw_doubts(losses: &Losses, span: &LossRecord) -> Vec<LossRecord> {
@@ -214,12 +230,8 @@ impl Comparison<'_> {
         };
         let compared = span.participants.len();
         let (mut until, mut named) = (None, BTreeMap::<_, Vec<String>>::new());
-        let is_full = |span: &Loss, until: Option<_>| {
-            span.detail == FULL_DETAIL
-                || span.participants.len() >= MAX_WITNESSES && (!record.settled || until.is_some())
-        };
         for (other_name, other) in others {
-            if is_full(&span, until) {
+            if is_full(&span, record.settled && until.is_none()) {
                 break;
             }
             if other_name == name || span.participants.iter().any(|one| one == other_name.as_str()) {
@@ -244,8 +256,8 @@ impl Comparison<'_> {
         if span.participants.len() == compared {
             return changes;
         }
-        if is_full(&span, until) {
-            (until, span.detail) = (until.max(Some(self.own.began)), FULL_DETAIL.into());
+        if is_full(&span, record.settled && until.is_none()) {
+            (until, span.detail) = (until.max(Some(self.own.began)), full_detail(&span));
         }
         for ((created, id, deadline), mut participants) in named.into_iter().rev().take(room.min(MAX_NAMED)) {
             participants.dedup();

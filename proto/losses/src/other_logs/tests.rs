@@ -438,3 +438,23 @@ fn a23_among_many_that_all_have_proofs_a_doubt_stops_growing_and_lasts_until_the
     assert!(spans.iter().all(|one| millis(one.until) == Some(BEGAN)));
     assert!(written < 500 * 500, "{written}");
 }
+
+#[test]
+fn a23_among_many_that_all_have_proofs_the_one_that_is_behind_keeps_its_finding() {
+    let (desk, _) = report_many(|at, name| {
+        let (mut more, pair) = (
+            evidence(Some(Floor::default())),
+            Tag::of_pair(name.as_str(), "db001"),
+        );
+        let (_, shared) = more.partners.pop_first().unwrap();
+        more.partners.extend((at == 0).then_some((pair, shared)));
+        let mut remains = remains(0, &SWEPT[..if at == 1 { 3 } else { 6 }]);
+        remains.proven.insert(branch(100 + at as u64));
+        (remains, more)
+    });
+    let behind = desk
+        .open()
+        .into_iter()
+        .filter(|one| one.detail.contains("it has gone back"));
+    assert_eq!(Vec::from_iter(behind.map(|one| &*one.database)), ["db001"]);
+}
