@@ -11,13 +11,13 @@ use crate::log::Presence;
 use crate::member::Task;
 use crate::pulse::Pulse;
 use crate::view::{ANNOUNCE_PERIOD, DISCONNECTED_AFTER, Seen};
-use crate::{Access, Databases, Error, Member, lock};
+use crate::{Access, Error, Member, lock};
 
 /// How long a member waits for etcd to answer about a pulse. If its own is not confirmed, it writes its key instead.
 const PULSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(member: Weak<Member>) {
-    let mut clashed = None;
+    let (mut clashed, mut has_tested) = (None, false);
     while let Some(member) = member
         .upgrade()
         .filter(|member| !member.has_left.load(Ordering::Acquire))
@@ -25,26 +25,26 @@ pub(crate) async fn run(member: Weak<Member>) {
         // Write nothing until etcd is known to hold this log.
         if lock(&member.view).state.head.is_some() {
             check_address(&member, &mut clashed);
-            let (announced, ()) = join(announce(&member), listen(&member)).await;
+            let (announced, ()) = join(announce(&member, &mut has_tested), listen(&member)).await;
             member.note(Task::Announce, announced.err().as_ref());
         }
         let _ = tokio::time::timeout(ANNOUNCE_PERIOD, member.changed.notified()).await;
     }
 }
 
-async fn announce(member: &Member) -> Result<(), Error> {
+async fn announce(member: &Member, has_tested: &mut bool) -> Result<(), Error> {
     let (may_be_idle, pulse) = (
         lock(&member.view).is_idle(),
         Pulse::of(lock(&member.presence).process),
     );
     let is_idle = may_be_idle && pulse.beat(&member.log.etcd, PULSE_TIMEOUT).await;
     let certificate = member.credentials.certificate();
-    let has_untested = |all: &Databases| all.values().any(|one| *one == Access::Untested);
-    let is_testing = lock(&member.presence)
-        .databases
-        .as_ref()
-        .is_some_and(has_untested);
-    let can_take_over = member.progress().0 && !is_testing && member.own_problem().is_none();
+    let is_testing = (lock(&member.presence).databases.as_ref())
+        .map(|all| all.values().any(|one| *one == Access::Untested));
+    // Only the tests at the start count. A database that is added later must not leave the others without a standby.
+    *has_tested |= is_testing == Some(false);
+    let is_tested = *has_tested || is_testing.is_none();
+    let can_take_over = member.progress().0 && is_tested && member.own_problem().is_none();
     let presence = Presence {
         durable: member.replica.durable().filter(|_| !member.replica.is_gone()),
         can_take_over,

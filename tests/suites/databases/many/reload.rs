@@ -1,7 +1,9 @@
 //! SIGHUP adds and removes databases.
 
 use covenant_tests::databases::describe;
+use covenant_tests::etcd::Etcd;
 use covenant_tests::process::signal;
+use covenant_tests::server::free_port;
 use rustix::process::Signal;
 
 use super::*;
@@ -19,6 +21,44 @@ async fn a_coordinator_adds_and_removes_databases_and_leaves_no_branch_behind() 
 #[tokio::test(flavor = "multi_thread")]
 async fn separate_agents_do_the_same() -> Result<()> {
     add_and_remove(true).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_can_take_over_while_it_first_tests_an_added_database() -> Result<()> {
+    let (etcd, directory) = (Etcd::start(1, "").await?, scratch()?);
+    let owner = Launch::coordinator(&directory.path().join("c1"))?.argument("--init");
+    let (owner, file) = (
+        owner.argument(format!("--log={}", etcd.url())),
+        directory.path().join("covenant.toml"),
+    );
+    std::fs::write(&file, "")?;
+    let standby = owner
+        .sibling("c2")?
+        .argument(format!("--config={}", file.display()));
+    let (owner, mut standby) = (owner.start().await?, standby.start().await?);
+    eventually(async || owner.json(0, "status").await).await?;
+
+    let (silent, (closed, _port)) = (tokio::net::TcpListener::bind("127.0.0.1:0").await?, free_port()?);
+    let entry = |name, address| format!("databases.{name}.url = 'postgres://shop@{address}/shop'\n");
+    std::fs::write(
+        &file,
+        entry("silent", silent.local_addr()?) + &entry("closed", closed),
+    )?;
+    signal(standby.process().id(), Signal::HUP)?;
+    // The failure of the one shows that the owner has heard of both.
+    eventually(async || {
+        let listed = owner.json(0, "cluster list").await?;
+        ensure!(
+            listed.column("lacked_databases", "database")? == ["closed"],
+            "{listed}"
+        );
+        Ok(())
+    })
+    .await?;
+    owner
+        .exits(0, "cluster hand-over --reason test --yes")
+        .await
+        .map(drop)
 }
 
 async fn add_and_remove(is_separate: bool) -> Result<()> {
@@ -44,8 +84,9 @@ async fn add_and_remove(is_separate: bool) -> Result<()> {
         signal(process.id(), Signal::HUP)?;
         process.says(said).await
     };
-    let all = entry(&kept) + &entry(&orders) + &entry(&stock);
+    let all = entry(&kept) + &entry(&orders) + &entry(&stock) + "agents.deadlock_detection = false";
     reload(all, &["databases were added"]).await?;
+    process.says(&["need a restart"]).await?;
     for database in [&kept, &orders, &stock] {
         eventually(async || describe(&client, &database.name).await).await?;
     }

@@ -111,15 +111,21 @@ async fn run_agents(args: RunArgs) -> Result<Exit, Failure> {
     })?;
     let running = Running::new(
         Route::Remote(link.expecting(Role::Coordinator).into()),
-        agents,
+        agents.clone(),
         false,
     );
     let (change, stop) = (running.plan(addresses.into_iter().collect())?, args.stop.start()?);
     running.apply(change);
     let reloading = running.clone();
     on_hangup(move || {
-        let (addresses, _) = args.file.addresses(&args.databases)?;
+        let (addresses, mut read) = args.file.addresses(&args.databases)?;
         reloading.reload(reloading.plan(addresses.into_iter().collect())?);
+        args.agents.apply(&mut read);
+        if read != agents {
+            tracing::warn!(
+                "only the list of databases was reloaded; the changed keys of [agents] need a restart"
+            );
+        }
         Ok(())
     })?;
     if let Some(databases) = unless_stopped(stop.clone(), running.settled()).await {
