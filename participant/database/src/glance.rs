@@ -71,6 +71,11 @@ impl Glances {
         })
     }
 
+    /// The first glance at the post lists the prepared transactions, because it may be the only one.
+    pub(crate) fn take_post(&mut self) {
+        self.count = 0;
+    }
+
     pub(crate) fn next(&self) -> Instant {
         // The first comes at once, so that the post soon passes all connections that a restart has broken.
         let wanted = Instant::now() + PAUSE * u32::from(self.has_begun);

@@ -56,10 +56,11 @@ const TABLE_RIGHTS: &str = "
     WHERE NOT CASE what WHEN 'DELETE' THEN has_table_privilege('covenant_agent.' || name, what)
         ELSE has_any_column_privilege('covenant_agent.' || name, what) END";
 
-/// A lock on a row is a write that leaves no dead row. The result is what a login to this database depends on, and a reload
-/// may have changed pg_hba.conf.
+/// A lock on a row is a write that leaves no dead row. The result is what the test on a new connection depends on, and
+/// a reload may have changed pg_hba.conf.
 const WRITE_IN_PLACE: &str = "
     SELECT concat_ws(' ', pg_conf_load_time(), datallowconn, has_database_privilege(d.oid, 'CONNECT'),
+        has_any_column_privilege('covenant_agent.proof', 'INSERT'), has_table_privilege('covenant_agent.proof', 'DELETE'),
         CASE WHEN datconnlimit <> -1 THEN pg_stat_get_db_numbackends(d.oid) >= datconnlimit END,
         ARRAY(SELECT setrole || ' ' || setconfig::text FROM pg_db_role_setting WHERE setdatabase = d.oid ORDER BY setrole))
     FROM pg_database d, covenant_agent.mark m WHERE datname = current_database() AND tag = $1 AND log = $2 FOR KEY SHARE OF m";

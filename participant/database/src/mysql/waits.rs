@@ -124,14 +124,16 @@ impl Waits {
     }
 
     /// Whether one query shows that nothing waits. A whole look takes several.
+    ///
+    /// It fails if the login has lost its right on either table, so that another one looks for the idle databases.
     async fn are_none(&self, connection: &mut Conn) -> Result<bool, Error> {
         let any = if self.is_mariadb {
             "SELECT 1 FROM information_schema.processlist WHERE info IS NOT NULL AND id <> CONNECTION_ID() LIMIT 1"
         } else {
-            "SELECT 1 FROM performance_schema.data_lock_waits LIMIT 1"
+            "SELECT 1 FROM performance_schema.data_lock_waits \
+             UNION ALL SELECT 1 FROM performance_schema.data_locks WHERE FALSE LIMIT 1"
         };
-        let found = unless_denied(connection.query_first::<u8, _>(any).await)?;
-        Ok(found.flatten().is_none())
+        Ok(connection.query_first::<u8, _>(any).await?.is_none())
     }
 
     pub(crate) async fn look(&mut self, connection: &mut Conn, own: &Own) -> Result<Vec<LockWait>, Error> {

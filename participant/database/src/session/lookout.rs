@@ -37,6 +37,8 @@ impl Work<'_> {
                 Err(Error::Statement(_)) => self.activity.note(),
                 Err(error) => return error,
             }
+            // A busy agent does not hear the lookout, so its own sweeps must not rest.
+            self.stirred.notify_one();
         }
     }
 
@@ -92,6 +94,7 @@ impl Work<'_> {
                 Some(glances) => glances,
                 None => begun.insert(patiently(&mut post, FIRST_PATIENCE, self.begin(with_waits)).await?),
             };
+            glances.take_post();
             loop {
                 tokio::select! {
                     biased;

@@ -38,6 +38,35 @@ async fn a27_orphans_and_other_programs_transactions_are_found_in_every_idle_dat
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a27_an_orphan_is_found_although_a_lock_wait_has_woken_its_agent_first() -> Result<()> {
+    let crowd = Crowd::plain("60s").await?;
+    let is_freed = async |database: &Database| {
+        let (mut holder, insert) = (database.session().await?, "INSERT INTO item VALUES (1)");
+        holder.rows(&format!("BEGIN; {insert}")).await?;
+        let orphan = async {
+            let looks = "SELECT count(*) FROM pg_stat_activity \
+                         WHERE application_name = 'covenant' AND datname = current_database()";
+            eventually(async || {
+                ensure!(database.number(looks).await? > 1, "the agent is still idle");
+                Ok(())
+            })
+            .await?;
+            let mut transaction = Manual::begin(&crowd.client, Duration::from_millis(1))?;
+            transaction
+                .prepare(database, "INSERT INTO item VALUES (2)")
+                .await?;
+            database.nothing_prepared().await?;
+            holder.rows("ROLLBACK").await
+        };
+        tokio::try_join!(database.run(insert), orphan)
+    };
+    // Their own sweeps are spread over the minute.
+    try_join_all(crowd.servers[0].iter().map(is_freed))
+        .await
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a27_a_deadlock_is_broken_although_the_other_logins_cannot_see_it() -> Result<()> {
     const LAST: usize = COUNT - 1;
     let blind_unless_last = async |database: &Database| {
@@ -54,16 +83,31 @@ async fn a27_a_deadlock_is_broken_although_the_other_logins_cannot_see_it() -> R
             ),
         };
         database.admin(&login).await?;
+        if database.kind == Kind::Mysql && !name.ends_with("00") {
+            let rights =
+                format!("GRANT PROCESS ON *.* TO {name}; GRANT SELECT ON performance_schema.* TO {name}");
+            database.admin(&rights).await?;
+        }
         Ok(url.replacen(USER, name, 1))
     };
     let crowd = Crowd::start("60s", blind_unless_last).await?;
+    let [orders, stock] = crowd.pair(LAST);
+    // In MySQL a login can also lose its sight while it has the lookout.
+    let blinded = &crowd.servers[1][if stock.kind == Kind::Mysql { 1 } else { LAST }..LAST];
     eventually(async || {
         let status = crowd.coordinator.json(0, "status").await?;
-        ensure!(status.list("lock_waits.problems")?.len() == 2 * LAST, "{status}");
+        let blind = status.list("lock_waits.problems")?.len();
+        ensure!(blind == 2 * LAST - blinded.len(), "{status}");
         Ok(())
     })
     .await?;
-    let [orders, stock] = crowd.pair(LAST);
+    for one in blinded {
+        one.admin(&format!(
+            "REVOKE SELECT ON performance_schema.* FROM {}",
+            one.name
+        ))
+        .await?;
+    }
     let covenant = Covenant::builder(crowd.client.clone())
         .timeout(MAX_TIMEOUT)
         .lock_timeout(MAX_TIMEOUT)
@@ -160,7 +204,12 @@ async fn a27_few_log_in_and_yet_a_database_that_refuses_logins_is_shown_first() 
     all.sort_by_key(|one| table.find(&one.name));
     let first = [&all[0].name, &all[1].name];
     assert_eq!(first, [&orders.name, &stock.name]);
-    Ok(())
+
+    let [other, _] = crowd.pair(0);
+    other
+        .run(&format!("REVOKE INSERT ON covenant_agent.proof FROM {USER}"))
+        .await?;
+    crowd.shows(other, "permission denied").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
