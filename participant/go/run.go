@@ -244,7 +244,7 @@ func (t *transaction) claimInDatabase() (earlier string, _ *Error) {
 	}
 	defer s.leave()
 	if earlier, err = s.branch.session.claim(s.ctx, t.key); err == nil {
-		return earlier, s.branch.countIfWriter()
+		return earlier, s.branch.countIfWriter(true)
 	}
 	if interrupted := t.interruption(nil); interrupted != nil && err.Kind == ErrAborted {
 		return "", keyInUse(interrupted.cause)

@@ -85,6 +85,13 @@ def test_writes_that_only_the_commit_finds_are_refused_before_any_is_prepared(wi
             tx.connection(name).execute("SELECT pg_current_xact_id()")
 
 
+def test_a_commit_counts_a_reader_in_mysql_before_it_prepares_any_branch(wide: Covenant) -> None:
+    with refused(), wide.transaction() as tx:
+        for name in SHARDS[:MOST]:
+            tx.connection(name).execute(WRITE)
+        tx.connection("stock").execute(READ)
+
+
 def test_the_test_mode_has_no_such_limit(wide: Covenant) -> None:
     with testing.test_mode(), wide.transaction() as tx:
         for name in SHARDS:

@@ -182,10 +182,14 @@ impl Ending {
     /// Prepares all branches at once, and returns their connections to the pools. After an error, call `roll_back`.
     pub(super) async fn prepare(&mut self) -> Result<(), Error> {
         self.replan().await?;
+        let listed = self
+            .sessions
+            .iter()
+            .filter(|session| session.will_prepare())
+            .count();
+        self.shared.check_width(listed)?;
         // Execute needs a participant, even if there are only events.
-        let needs_one = !self.work.events.is_empty()
-            && !self.work.has_participants()
-            && !self.sessions.iter().any(|session| session.will_prepare());
+        let needs_one = !self.work.events.is_empty() && !self.work.has_participants() && listed == 0;
         let wait = self.shared.settings.commit_timeout;
         let sessions = take(&mut self.sessions).into_iter().enumerate();
         let votes = sessions.map(|(index, session)| {

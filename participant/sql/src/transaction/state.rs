@@ -263,20 +263,28 @@ impl Shared {
         changed.flatten()
     }
 
-    /// Notes that this branch has written. It fails the transaction as soon as its commit could not name them all.
+    /// Notes that this branch has written.
     pub(super) fn count_writer(&self, branch: &Branch) -> Result<(), Error> {
         if branch.is_writer.swap(true, SeqCst) {
             return Ok(());
         }
-        let mut state = self.state();
-        state.writers += 1;
-        if state.writers <= MAX_WRITTEN_DATABASES || !self.has_coordinator() {
+        let writers = {
+            let mut state = self.state();
+            state.writers += 1;
+            state.writers
+        };
+        self.check_width(writers)
+    }
+
+    /// Fails the transaction if its commit could not name so many databases.
+    pub(super) fn check_width(&self, databases: usize) -> Result<(), Error> {
+        if databases <= MAX_WRITTEN_DATABASES || !self.has_coordinator() {
             return Ok(());
         }
         let why = format!(
             "the transaction writes to more than {MAX_WRITTEN_DATABASES} databases; split the work into smaller transactions"
         );
-        Err(state.doom.get_or_insert(Error::Misuse(why)).clone())
+        Err(self.state().doom.get_or_insert(Error::Misuse(why)).clone())
     }
 
     /// Keeps the transaction from committing.

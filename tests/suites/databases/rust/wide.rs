@@ -67,10 +67,18 @@ async fn in_mysql_reads_do_not_count_before_a_commit() -> Result<()> {
         builder = builder.mysql(name, server.mysql_pool()?);
     }
     let covenant = builder.timeout(WAIT_LIMIT).build()?;
-    let (tx, write) = (covenant.begin(), "INSERT INTO item VALUES (1)");
-    for name in &names {
-        tx.mysql(name).await?.query_drop("SELECT 1").await?;
-    }
+    let read_all = async || {
+        let tx = covenant.begin();
+        for name in &names {
+            tx.mysql(name).await?.query_drop("SELECT 1").await?;
+        }
+        anyhow::Ok(tx)
+    };
+    fails(
+        read_all().await?.commit().await,
+        &["Misuse", "more than 46 databases"],
+    )?;
+    let (tx, write) = (read_all().await?, "INSERT INTO item VALUES (1)");
     for name in &names[..MOST] {
         tx.mysql(name).await?.query_drop(write).await?;
     }

@@ -116,7 +116,7 @@ class Branch(ABC):
         """Only PostgreSQL can say that it has not."""
         return await self.notifications.has_written() if self.notifications else True
 
-    def count_if_writer(self) -> None:
+    def count_if_writer(self, is_commit: bool = False) -> None:
         """Tells the transaction if the branch is known to need preparing. It asks the server nothing."""
         if self.has_written:
             self.state.count_writer(self.name)

@@ -347,7 +347,7 @@ class Core(Opening):
         needs_branch = bool(work.events) and not (work.operations or work.numbers)
         forced = branches[:1] if needs_branch and not any(branch.has_written for branch in branches) else []
         for branch in branches:
-            branch.count_if_writer()
+            branch.count_if_writer(is_commit=True)
             if isinstance(branch, PostgresBranch) and not self._child:
                 branch.attestations = self.setup.attestations
         await self.steps(

@@ -147,9 +147,9 @@ class MysqlBranch(Branch):
     def _lacks_session_row(self) -> bool:
         return self.state.is_coordinated and not (self._has_session_row or self._is_read_only)
 
-    def count_if_writer(self) -> None:
+    def count_if_writer(self, is_commit: bool = False) -> None:
         # A read-only branch cannot insert that row. One that only reads counts at the commit, which may never come.
-        if self._has_session_row and _CHANGES.match(first_word(self._sql)):
+        if self._has_session_row and self.is_touched and (is_commit or _CHANGES.match(first_word(self._sql))):
             self.state.count_writer(self.name)
 
     def needs_announcement(self) -> bool:

@@ -230,6 +230,8 @@ final class Completion {
   private Map<String, String> prepare(List<Branch> branches, Branch carrier, boolean inParallel) {
     List<CompletableFuture<Void>> others = new ArrayList<>();
     List<Branch> here = new ArrayList<>();
+    // They count before any branch is prepared.
+    branches.forEach(branch -> branch.mustBeListed |= branch.isWritable);
     for (Branch branch : branches) {
       boolean isForWorker = inParallel && (!here.isEmpty() || core.resources.size() > 0);
       var job =
