@@ -39,7 +39,7 @@ const FULL_DETAIL: &str = "the log has lost the commits of this time, and too ma
 const FULL_ENDING: &str = ". There are too many other databases to compare them all";
 const NAMED_DETAIL: &str = "the log has lost this commit, and this database has no trace of it; check whether the transaction used it";
 
-/// Whether a span is compared with no further database. A settled one is, until something reopens it.
+/// Whether the comparison of a span stops. That of a settled span goes on until something reopens it.
 fn is_full(span: &Loss, stays_settled: bool) -> bool {
     span.detail == FULL_DETAIL
         || span.detail.ends_with(FULL_ENDING)

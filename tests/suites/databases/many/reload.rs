@@ -24,7 +24,7 @@ async fn separate_agents_do_the_same() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_standby_can_take_over_while_it_first_tests_an_added_database() -> Result<()> {
+async fn h10_only_the_tests_at_its_start_keep_a_standby_from_taking_over() -> Result<()> {
     let (etcd, directory) = (Etcd::start(1, "").await?, scratch()?);
     let owner = Launch::coordinator(&directory.path().join("c1"))?.argument("--init");
     let (owner, file) = (
@@ -39,26 +39,31 @@ async fn a_standby_can_take_over_while_it_first_tests_an_added_database() -> Res
     eventually(async || owner.json(0, "status").await).await?;
 
     let (silent, (closed, _port)) = (tokio::net::TcpListener::bind("127.0.0.1:0").await?, free_port()?);
-    let entry = |name, address| format!("databases.{name}.url = 'postgres://shop@{address}/shop'\n");
+    // Three silent hosts make a first test last as long as it can, which is 15 s.
+    let hosts = vec![silent.local_addr()?.to_string(); 3].join(",");
+    let entry = |name, hosts| format!("databases.{name}.url = 'postgres://shop@{hosts}/shop'\n");
     std::fs::write(
         &file,
-        entry("silent", silent.local_addr()?) + &entry("closed", closed),
+        entry("silent", hosts) + &entry("closed", closed.to_string()),
     )?;
     signal(standby.process().id(), Signal::HUP)?;
+    let _starting = standby.launch().sibling("c3")?.start().await?;
     // The failure of the one shows that the owner has heard of both.
     eventually(async || {
         let listed = owner.json(0, "cluster list").await?;
         ensure!(
-            listed.column("lacked_databases", "database")? == ["closed"],
+            listed.column("lacked_databases", "database")? == ["closed"; 2],
             "{listed}"
         );
         Ok(())
     })
     .await?;
-    owner
-        .exits(0, "cluster hand-over --reason test --yes")
-        .await
-        .map(drop)
+    for (to, code) in [("c3", 6), ("c2", 0)] {
+        owner
+            .exits(code, &format!("cluster hand-over --to {to} --reason test --yes"))
+            .await?;
+    }
+    Ok(())
 }
 
 async fn add_and_remove(is_separate: bool) -> Result<()> {

@@ -1,5 +1,8 @@
 //! Transactions over many databases.
 
+use std::path::Path;
+
+use covenant_client::Client;
 use covenant_sql::Covenant;
 use covenant_tests::databases::{Database, ORDERS, STOCK};
 use covenant_tests::prelude::*;
@@ -8,19 +11,25 @@ use super::fails;
 
 const MOST: usize = 46;
 
+/// Starts a coordinator that has many names for one database. Each name has a branch of its own.
+async fn shards(server: &Database, count: usize, directory: &Path) -> Result<(Vec<String>, Client, Server)> {
+    let names = Vec::from_iter((0..count).map(|at| format!("shard{at}")));
+    let with = |launch: Launch, name| launch.argument(format!("--database={name}={}", server.url()));
+    let launch = names.iter().fold(Launch::coordinator(directory)?, with);
+    let (client, coordinator) = (Client::with_link(launch.link()?), launch.start().await?);
+    let joined = format!("joined={count}");
+    eventually(async || coordinator.covenant("status").json(0).await?.has(&joined)).await?;
+    Ok((names, client, coordinator))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_databases_that_it_writes_to_count_and_one_too_many_is_refused_at_once() -> Result<()> {
     let server =
         Database::postgres(ORDERS, &["max_connections=400", "max_prepared_transactions=100"]).await?;
     server.run("CREATE TABLE item (n int)").await?;
     let directory = scratch()?;
-    let names = Vec::from_iter((0..60).map(|at| format!("shard{at}")));
-    // One database may have several names, and each has a branch of its own.
-    let with = |launch: Launch, name| launch.argument(format!("--database={name}={}", server.url()));
-    let launch = names.iter().fold(Launch::coordinator(directory.path())?, with);
-    let mut builder = Covenant::builder(covenant_client::Client::with_link(launch.link()?));
-    let coordinator = launch.start().await?;
-    eventually(async || coordinator.covenant("status").json(0).await?.has("joined=60")).await?;
+    let (names, client, _coordinator) = shards(&server, 60, directory.path()).await?;
+    let mut builder = Covenant::builder(client);
     for name in &names {
         builder = builder.postgres(name, server.postgres_pool()?);
     }
@@ -57,12 +66,8 @@ async fn in_mysql_reads_do_not_count_before_a_commit() -> Result<()> {
         scratch()?,
     );
     server.run("CREATE TABLE item (n int)").await?;
-    let names = Vec::from_iter((0..=MOST).map(|at| format!("shard{at}")));
-    let with = |launch: Launch, name| launch.argument(format!("--database={name}={}", server.url()));
-    let launch = names.iter().fold(Launch::coordinator(directory.path())?, with);
-    let mut builder = Covenant::builder(covenant_client::Client::with_link(launch.link()?));
-    let coordinator = launch.start().await?;
-    eventually(async || coordinator.covenant("status").json(0).await?.has("joined=47")).await?;
+    let (names, client, _coordinator) = shards(&server, MOST + 1, directory.path()).await?;
+    let mut builder = Covenant::builder(client);
     for name in &names {
         builder = builder.mysql(name, server.mysql_pool()?);
     }
