@@ -42,16 +42,7 @@ impl Language {
     async fn command(self) -> Result<Cmd> {
         Ok(match self {
             Self::Go => Cmd::new(go_service().await?),
-            Self::Java => {
-                let jar = repository().join("participant/java/test-service/target/test-service.jar");
-                let jar = std::env::var_os("JAVA_TEST_SERVICE").map_or(jar, Into::into);
-                ensure!(
-                    jar.exists(),
-                    "{} is missing; run tests/scripts/languages",
-                    jar.display()
-                );
-                program("java").words(BRIEF_JVM).arg("-jar").arg(jar)
-            }
+            Self::Java => java_service(&format!("-XX:SharedArchiveFile={}", java_classes().await?))?,
             Self::Python => {
                 let service = repository().join("participant/python/tests/databases/service.py");
                 Cmd::new(python().await?).arg(service)
@@ -73,6 +64,38 @@ async fn go_service() -> Result<&'static Path> {
         .dir(repository().join("participant/go"))
         .timeout(BUILD_TIMEOUT);
     BUILT.get_or_try_init(|| build.exits(0)).await?;
+    Ok(path)
+}
+
+fn java_service(option: &str) -> Result<Cmd> {
+    let jar = repository().join("participant/java/test-service/target/test-service.jar");
+    let jar = std::env::var_os("JAVA_TEST_SERVICE").map_or(jar, Into::into);
+    ensure!(
+        jar.exists(),
+        "{} is missing; run tests/scripts/languages",
+        jar.display()
+    );
+    Ok(program("java").words(BRIEF_JVM).arg(option).arg("-jar").arg(jar))
+}
+
+/// Archives the classes that the Java service loads. The scenarios start dozens of JVMs, and this halves the cost of each.
+async fn java_classes() -> Result<&'static str> {
+    static ARCHIVED: OnceCell<Ran> = OnceCell::const_new();
+    let path = concat!(env!("CARGO_TARGET_TMPDIR"), "/java-test-service.jsa");
+    let archive = async || {
+        // The service ends before it serves, so it needs no servers.
+        let (dead, _reserved) = free_port()?;
+        java_service(&format!("-XX:ArchiveClassesAtExit={path}"))?
+            .env("JDK_JAVA_OPTIONS", "-Dspring.context.exit=onRefresh")
+            .env("COVENANT_ENDPOINT", format!("http://{dead}"))
+            .env("ORDERS_URL", format!("postgres://nobody@{dead}/orders"))
+            .env("STOCK_URL", format!("mysql://nobody@{dead}/stock"))
+            .env("LISTEN", "127.0.0.1:0")
+            .timeout(BUILD_TIMEOUT)
+            .exits(0)
+            .await
+    };
+    ARCHIVED.get_or_try_init(archive).await?;
     Ok(path)
 }
 
