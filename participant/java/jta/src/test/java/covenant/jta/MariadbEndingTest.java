@@ -24,6 +24,9 @@ class MariadbEndingTest extends WithItems {
   private static final String TIMEOUTS =
       "SELECT CONCAT_WS(' ', @@innodb_lock_wait_timeout, @@lock_wait_timeout, @@wait_timeout)";
 
+  /** The agent also inserts a proof, with the deadline 0, whenever it tests its database. */
+  private static final String IS_A_BRANCHS_PROOF = "NEW.deadline <> 0";
+
   @BeforeAll
   static void needsMariadb() {
     assumeTrue(Servers.sql("stock", "SELECT VERSION()").get(0).contains("MariaDB"));
@@ -67,7 +70,8 @@ class MariadbEndingTest extends WithItems {
     Servers.sql(
         "stock",
         "CREATE TRIGGER jta_tried BEFORE INSERT ON covenant_proof FOR EACH ROW"
-            + " INSERT INTO jta_old VALUES (2)");
+            + " INSERT INTO jta_old SELECT 2 FROM DUAL WHERE "
+            + IS_A_BRANCHS_PROOF);
     try (Shop shop = driver.shop()) {
       shop.assertAborts(
           "NOT_TRANSACTIONAL",
@@ -147,9 +151,10 @@ class MariadbEndingTest extends WithItems {
     // The tests' login has all rights and can create no other, so a trigger gives the server's
     // error.
     String trigger =
-        "CREATE TRIGGER jta_deny BEFORE %s ON %s FOR EACH ROW SIGNAL SQLSTATE '42000'"
-            + " SET MYSQL_ERRNO = 1142, MESSAGE_TEXT = '%1$s command denied'";
-    Servers.sql("stock", trigger.formatted(right, table));
+        "CREATE TRIGGER jta_deny BEFORE %s ON %s FOR EACH ROW IF %s THEN SIGNAL SQLSTATE '42000'"
+            + " SET MYSQL_ERRNO = 1142, MESSAGE_TEXT = '%1$s command denied'; END IF";
+    String condition = right.equals("INSERT") ? IS_A_BRANCHS_PROOF : "TRUE";
+    Servers.sql("stock", trigger.formatted(right, table, condition));
     try (Shop shop = driver.shop()) {
       String said = shop.assertAborts("NOT_ALLOWED", () -> shop.insertBoth(1)).getMessage();
       assertTrue(said.contains(right + " command denied"), said);
