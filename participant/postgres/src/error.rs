@@ -1,7 +1,6 @@
 //! Defines this crate's errors, and decides which database errors become a NO vote.
 
-use std::error::Error as _;
-
+use covenant_postgres_login::error::{ADDRESS, READ_ONLY, UNESCAPED_PASSWORD, is_unavailable, said};
 use covenant_rules::participant::RESOURCE_EXHAUSTED;
 use covenant_rules::{Name, NoReason, Xid};
 use tokio_postgres::error::{Severity, SqlState};
@@ -19,9 +18,7 @@ pub const OPERATION_FAILED: &str = "OPERATION_FAILED";
 #[non_exhaustive]
 pub enum Error {
     /// The address does not parse, or no server will ever accept it.
-    #[error(
-        "the address of PostgreSQL cannot be used; give postgresql://USER@HOST:PORT/DATABASE with a database that exists"
-    )]
+    #[error("{ADDRESS}")]
     Address(#[source] tokio_postgres::Error),
     /// A TLS setting or file is unusable, or one side refused the other's certificate.
     #[error("TLS to PostgreSQL: {0}")]
@@ -30,9 +27,7 @@ pub enum Error {
     #[error("the address of PostgreSQL has a value that is not supported: {0}")]
     Unsupported(String),
     /// The user or the password in the URL has an `@` that is not percent-encoded.
-    #[error(
-        "the address of PostgreSQL has more than one '@'; in user and password write @ as %40 and % as %25, or put the password in PGPASSWORD as it is"
-    )]
+    #[error("{UNESCAPED_PASSWORD}")]
     UnescapedPassword,
     /// The server asks for a password, and none was given.
     #[error("PostgreSQL asks for a password, and none was given; {way}")]
@@ -65,9 +60,7 @@ pub enum Error {
     #[error("PostgreSQL: {}", Vec::from_iter(.0.iter().map(Finding::to_string)).join(". Also, "))]
     Unsuitable(Vec<Finding>),
     /// No host of the address accepts writes.
-    #[error(
-        "PostgreSQL is read-only (a standby, or default_transaction_read_only is on); promote it, or name the primary too: postgresql://USER@HOST1,HOST2/DATABASE. If it is the primary: ALTER ROLE USER SET default_transaction_read_only = off"
-    )]
+    #[error("{READ_ONLY}")]
     ReadOnly,
     /// The address now leads to a database that has no record of this process's incarnation.
     #[error(
@@ -188,29 +181,6 @@ pub enum Error {
     Work(Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// Formats the server's message, which the driver's `Display` leaves out.
-pub(crate) fn said(error: &tokio_postgres::Error) -> String {
-    match error.as_db_error() {
-        Some(error) => format!("{} ({})", error.message(), error.code().code()),
-        None => match error.source() {
-            Some(cause) => format!("{error}: {cause}"),
-            None => error.to_string(),
-        },
-    }
-}
-
-/// Whether the error is temporary: the connection failed (08), or the server is starting or stopping (57P) or read-only
-/// (25006).
-pub(crate) fn is_unavailable(error: &tokio_postgres::Error) -> bool {
-    let is_broken = |cause: &(dyn std::error::Error + 'static)| cause.is::<std::io::Error>();
-    match error.code() {
-        Some(code) => ["08", "57P", "25006"]
-            .iter()
-            .any(|one| code.code().starts_with(one)),
-        None => error.is_closed() || error.source().is_some_and(is_broken),
-    }
-}
-
 impl Error {
     pub(crate) fn stored(what: &'static str, found: String) -> Self {
         Self::Stored { what, found }
@@ -265,5 +235,22 @@ impl Error {
 impl From<Error> for covenant_participant::Error {
     fn from(error: Error) -> Self {
         Self::resource(error)
+    }
+}
+
+impl From<covenant_postgres_login::Error> for Error {
+    fn from(error: covenant_postgres_login::Error) -> Self {
+        use covenant_postgres_login::Error as Login;
+        match error {
+            Login::Address(cause) => Self::Address(cause),
+            Login::Tls(why) => Self::Tls(why),
+            Login::Unsupported(why) => Self::Unsupported(why),
+            Login::UnescapedPassword => Self::UnescapedPassword,
+            Login::MissingPassword { way } => Self::MissingPassword { way },
+            Login::Silent => Self::Silent,
+            Login::ReadOnly => Self::ReadOnly,
+            Login::Database(cause) => Self::Database(cause),
+            Login::NotAllowed { said, way } => Self::NotAllowed { said, way },
+        }
     }
 }

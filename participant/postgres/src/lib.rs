@@ -64,7 +64,6 @@
 //! its transaction for as long as you keep it. The second is deleted once the coordinator can no longer ask about the
 //! attempt.
 
-mod address;
 mod audit;
 mod branches;
 mod check;
@@ -79,9 +78,6 @@ mod limits;
 mod lock;
 pub mod locks;
 mod low_water;
-mod overridden;
-mod parameters;
-mod password;
 mod pool;
 mod promises;
 mod purpose;
@@ -91,7 +87,6 @@ mod schema;
 mod sharers;
 pub mod sql;
 mod start;
-mod tls;
 mod together;
 mod waiting;
 mod work;

@@ -17,7 +17,7 @@ pub const ANSWER_TIMEOUT_MS: u64 = STATEMENT_TIMEOUT_MS + SILENCE_MS;
 pub const START_WAIT_MS: u64 = 25_000;
 
 /// The timeout, in milliseconds, for connecting and logging in to one host, and for waiting for a free connection.
-pub const CONNECT_TIMEOUT_MS: u64 = 5_000;
+pub const CONNECT_TIMEOUT_MS: u64 = covenant_postgres_login::CONNECT_TIMEOUT_MS;
 
 /// After how many milliseconds without a sign of life either end gives up a TCP connection.
-pub const SILENCE_MS: u64 = 10_000;
+pub const SILENCE_MS: u64 = covenant_postgres_login::SILENCE_MS;

@@ -15,7 +15,7 @@ use deadpool_postgres::ClientWrapper as Connection;
 use futures_util::FutureExt;
 
 use crate::branches::{Branches, COMMIT};
-use crate::connect::{Hosts, check_writable};
+use crate::connect::{Hosts, check_writable, wait_for_server};
 use crate::endings::Endings;
 use crate::group::Groups;
 use crate::low_water::{FLOOR_ROWS, LowWaterMarks, delete_below};
@@ -85,11 +85,11 @@ impl<W: Work> Postgres<W> {
     pub async fn open(url: &str, name: &Name, work: W, mut options: Options) -> Result<Self, Error> {
         options.connections = options.connections.max(pool::FEWEST);
         let hosts = Hosts::parse(url)?;
-        let connection = hosts.wait_for_server().await?;
+        let connection = wait_for_server(&hosts).await?;
         let check = Check::with_pool(W::PURPOSE, options.connections);
         let started = tokio::select! {
             started = start::start(&hosts, &check, &connection, name, work, &options.crash) => started?,
-            error = hosts.fall_silent() => return Err(error),
+            error = hosts.fall_silent() => return Err(error.into()),
         };
         Ok(Self(Arc::new(Inner {
             identity: Identity {

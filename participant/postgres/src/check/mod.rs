@@ -58,7 +58,7 @@ impl Check {
     /// # Errors
     /// If the server cannot be reached or refuses the login.
     pub async fn findings(&self, connector: &Connector) -> Result<Vec<Finding>, Error> {
-        let connection = match connector.0.connect().await {
+        let connection = match connector.connect_as_is().await {
             Err(Error::ReadOnly) => return Ok(vec![Finding::read_only()]),
             connected => connected?,
         };

@@ -14,7 +14,7 @@ use tokio_postgres::{AsyncMessage, Config, NoTls, Socket};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::parameters::Parameters;
-use crate::{Connection, Error, rights};
+use crate::{Connection, Error, error};
 
 const MODES: [&str; 6] = [
     "disable",
@@ -133,7 +133,7 @@ impl Tls {
             _ => open(config, self.load().map_err(Error::Tls)?, self.1.clone()).await,
         };
         opened
-            .map_err(|error| explain(&error).unwrap_or_else(|| rights::refused(config, error, advice.into())))
+            .map_err(|error| explain(&error).unwrap_or_else(|| error::refused(config, error, advice.into())))
     }
 }
 
