@@ -47,7 +47,8 @@ pub struct Config {
     pub sagas: Sagas,
     /// The forced log.
     pub log: Log,
-    /// The log on etcd; `data_dir` then holds a replica.
+    /// The log in PostgreSQL or on etcd; `data_dir` then holds a replica.
+    #[serde(alias = "cluster")]
     pub etcd: covenant_cluster::Settings,
     /// Connections and sessions.
     pub sessions: Sessions,
@@ -306,11 +307,17 @@ impl Config {
         if self.etcd.quota_bytes > 0 {
             within!(etcd.quota_bytes, 1 << 20, 1 << 40);
         }
-        if self.etcd.is_on() && self.etcd.place().is_none() {
+        if let Some(key) = self.etcd.misplaced_key() {
+            return Err(invalid(
+                key,
+                "set",
+                "off, because the user and TLS of PostgreSQL belong in its URL",
+            ));
+        }
+        if self.etcd.is_on() && !self.etcd.is_postgres() && self.etcd.place().is_none() {
             // The text before an @ may contain a password.
             let shown = self.etcd.url.rsplit('@').next().unwrap_or_default();
-            let form =
-                "etcd://HOST:PORT,HOST:PORT/PREFIX without a user (see etcd.user and etcd.tls_dir), or off";
+            let form = "postgres://USER@HOST/DATABASE, etcd://HOST:PORT,HOST:PORT/PREFIX without a user (see etcd.user and etcd.tls_dir), or off";
             return Err(invalid("etcd.url", shown, form));
         }
         within!(sessions.keep_alive_interval_ms, 100, 600_000);

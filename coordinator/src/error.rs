@@ -52,7 +52,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The underlying error, if the log on etcd failed.
+    /// The underlying error, if the shared log failed.
     #[must_use]
     pub fn of_cluster(&self) -> Option<&covenant_cluster::Error> {
         match self {
@@ -65,6 +65,6 @@ impl Error {
 /// Cluster errors get no variant of their own, because programs match this enum exhaustively.
 impl From<covenant_cluster::Error> for Error {
     fn from(error: covenant_cluster::Error) -> Self {
-        Self::Journal(covenant_journal::ImageError::caused("following the log on etcd", error).into())
+        Self::Journal(covenant_journal::ImageError::caused("following the shared log", error).into())
     }
 }

@@ -22,7 +22,7 @@ pub(crate) async fn run(member: Weak<Member>) {
         .upgrade()
         .filter(|member| !member.has_left.load(Ordering::Acquire))
     {
-        // Write nothing until etcd is known to hold this log.
+        // Write nothing until the store is known to hold this log.
         if lock(&member.view).state.head.is_some() {
             check_address(&member, &mut clashed);
             let (announced, ()) = join(announce(&member, &mut has_tested), listen(&member)).await;
@@ -37,7 +37,7 @@ async fn announce(member: &Member, has_tested: &mut bool) -> Result<(), Error> {
         lock(&member.view).is_idle(),
         Pulse::of(lock(&member.presence).process),
     );
-    let is_idle = may_be_idle && pulse.beat(&member.log.etcd, PULSE_TIMEOUT).await;
+    let is_idle = may_be_idle && pulse.beat(member.log.etcd(), PULSE_TIMEOUT).await;
     let certificate = member.credentials.certificate();
     let is_testing = (lock(&member.presence).databases.as_ref())
         .map(|all| all.values().any(|one| *one == Access::Untested));
@@ -72,7 +72,7 @@ async fn listen(member: &Member) {
     let idle = |seen: &Seen| seen.presence.is_idle.then_some(seen.presence.process);
     let processes = Vec::from_iter(lock(&member.view).members.values().filter_map(idle));
     let ask = |process: u64| async move {
-        let silence = Pulse::of(process).silence(&member.log.etcd);
+        let silence = Pulse::of(process).silence(member.log.etcd());
         if let Ok(Ok(Some(silence))) = tokio::time::timeout(PULSE_TIMEOUT, silence).await {
             let mut view = lock(&member.view);
             for seen in view

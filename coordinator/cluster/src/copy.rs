@@ -1,6 +1,6 @@
-//! Moves a log from a plain directory to etcd, or back. Coordinators can never start on both; a rerun finishes a move.
+//! Moves a log from a plain directory to a store, or back. Coordinators can never start on both; a rerun finishes a move.
 //!
-//! In: create a closed log on etcd, turn the directory into its replica, upload, open the log.
+//! In: create a closed log in the store, turn the directory into its replica, upload, open the log.
 //! Out: bring a replica up to date, close the log with that directory's claim, make the directory a plain one.
 
 use std::fs::File;
@@ -8,12 +8,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use covenant_journal::{Image, ImageError, Journal, Key, Options, Space, add_to_chain, open_store, set_role};
-use prost::Message;
+use covenant_journal::{ImageError, Journal, Options, open_store, set_role};
 
-use crate::log::{Log, Mark, State, UNFINISHED};
-use crate::replica::{Position, decode};
-use crate::{Error, REPLICA_ROLE, Replica, Settings};
+use crate::log::{Log, Mark, State, UNFINISHED, WENT_BACK};
+use crate::replica::{Position, audit_once, decode, each_batch, place};
+use crate::{Error, REPLICA_ROLE, Replica, Settings, fold};
 
 const PLAIN_ROLE: &str = "coordinator";
 
@@ -22,7 +21,7 @@ const CLAIM_FILE: &str = "copy-id";
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 
-/// Copies to or from one log on etcd. Every method blocks.
+/// Copies to or from one shared log. Every method blocks.
 ///
 /// `audit` gets a text that identifies the move, and returns an audit entry that contains it. `progress` gets the bytes so far.
 pub struct Copier {
@@ -40,16 +39,51 @@ impl Copier {
     /// The address of the coordinator that owned the log last.
     ///
     /// # Errors
-    /// If etcd cannot be read.
+    /// If the store cannot be read.
     pub fn last_owner(&self) -> Result<Option<String>, Error> {
         Ok(self.wait(self.log.read(None))?.owner.map(|owner| owner.address))
     }
 
-    /// Makes a stopped, verified directory the first replica of a new log. Returns whether etcd holds all of it, which it does
+    /// The log's URL, without a password.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.log.url
+    }
+
+    /// Whether a move of this directory into the store has begun.
+    ///
+    /// # Errors
+    /// [`Error::OtherLog`] if the store has another log, and whatever would keep it from taking one.
+    pub fn has_begun_move_in(&self, directory: &Path) -> Result<bool, Error> {
+        self.wait(self.log.check_settings())?;
+        let Some(head) = self.wait(self.log.state())?.head else {
+            return (self.log.postgres())
+                .map_or(Ok(false), |it| self.wait(it.check_may_create()).map(|()| false));
+        };
+        let Some(role) = covenant_journal::owner(directory).ok().flatten() else {
+            return Err(self.has_log_already());
+        };
+        let own = Replica::on(open_store(directory, &Options::new(&role))?)?.mark();
+        own.filter(|own| own.log == head.log)
+            .map(|_| true)
+            .ok_or_else(|| self.has_log_already())
+    }
+
+    /// Whether the log has been moved out to this directory.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn was_moved_to(&self, directory: &Path) -> Result<bool, Error> {
+        let (closed, start) = (self.wait(self.log.state())?.closed, moved_to(directory));
+        let is_plain = matches!(covenant_journal::owner(directory), Ok(Some(role)) if role == PLAIN_ROLE);
+        Ok(is_plain && closed.is_some_and(|why| why.starts_with(&start)))
+    }
+
+    /// Makes a stopped, verified directory the first replica of a new log. Returns whether the store holds all of it, which etcd does
     /// up to `keep_bytes`; otherwise the other members copy this replica.
     ///
     /// # Errors
-    /// [`Error::OtherLog`] if etcd has a log already, or the directory is the replica of another.
+    /// [`Error::OtherLog`] if the store has a log already, or the directory is the replica of another.
     pub fn move_in(
         &self,
         directory: &Path,
@@ -57,6 +91,9 @@ impl Copier {
         progress: impl FnMut(u64),
     ) -> Result<bool, Error> {
         let mut state = self.wait(self.log.read(None))?;
+        if let Some(postgres) = self.log.postgres() {
+            self.wait(postgres.check_settings())?;
+        }
         let is_plain = !crate::is_replica(directory);
         let role = if is_plain { PLAIN_ROLE } else { REPLICA_ROLE };
         let replica = Replica::on(open_store(directory, &Options::new(role))?)?;
@@ -74,21 +111,22 @@ impl Copier {
         let mark = match (ours, state.closed.as_deref()) {
             (Some(mark), Some(UNFINISHED)) => mark,
             (Some(_), None) if !is_plain => return Ok(state.start == 0),
-            _ if is_plain => return Err(self.refusal("already has a log; give another /PREFIX")),
+            _ if is_plain => return Err(self.has_log_already()),
             _ => return Err(self.not_continued()),
         };
         set_role(directory, REPLICA_ROLE)?;
         // Audit only before the first batch: later the values must not change, so a rerun makes the same batches.
         if state.end() == 0 && mark.offset == 0 {
-            audit_once(&*replica.image, &format!("(copy {:016x})", mark.log), audit)?;
+            let id = format!("(copy {:016x})", mark.log);
+            audit_once(&*replica.image, id.as_bytes(), &audit(&id))?;
         }
         let beginning = Mark::beginning(mark.log);
         let end = each_batch(&replica, beginning, |_, _| Ok(()))?;
         if mark != beginning && mark != end {
-            // The replica has been served since the move, so etcd was restored from an old copy.
+            // The replica has been served since the move, so the store was restored from an old copy.
             return Err(self.not_continued());
         }
-        let fits = state.end() > 0 || end.offset <= self.settings.keep_bytes;
+        let fits = self.settings.is_postgres() || state.end() > 0 || end.offset <= self.settings.keep_bytes;
         if fits {
             self.upload(&replica, beginning, progress)?;
         }
@@ -105,7 +143,7 @@ impl Copier {
         mut progress: impl FnMut(u64),
     ) -> Result<Mark, Error> {
         each_batch(replica, beginning, |[from, to], batch| {
-            self.wait(self.log.append_copy([from, to], batch.into()))?;
+            self.wait(self.log.append_copy(UNFINISHED, [from, to], batch.into()))?;
             let stored = self.wait(self.log.read(Some(from.offset)))?.batches;
             if stored.first().map(|batch| from.after(batch)) != Some(to) {
                 return Err(self.not_continued());
@@ -124,16 +162,33 @@ impl Copier {
         let state = self.wait(self.log.read(None))?;
         let head = state.head.filter(|_| state.closed.as_deref() != Some(UNFINISHED));
         let head = head.ok_or_else(|| {
-            self.refusal(
-                "has no complete log; check its /PREFIX, or see docs/operating/runbook.md, LOG_CLOSED",
-            )
+            self.refusal("has no complete log; check the URL, or see docs/operating/runbook.md, LOG_CLOSED")
         })?;
         if is_closed_for(&state, directory) {
             return Ok(());
         }
+        // Out of the store, nothing would remember the doubt.
+        if state.change().is_some()
+            || state.has_gone_back()
+            || state.unchecked.as_ref().is_some_and(|one| one.has_lost)
+        {
+            return Err(
+                self.refusal("may lack decisions; start a coordinator on it, and follow `covenant status`")
+            );
+        }
         let replica = Replica::open(directory, &Options::new(REPLICA_ROLE))?;
         let mut mark = replica.mark().unwrap_or(Mark::beginning(head.log));
-        if replica.mark().is_none() && state.start == 0 {
+        let is_behind = replica
+            .mark()
+            .is_none_or(|own| own.log == head.log && own.offset < state.start);
+        if let Some(postgres) = self.log.postgres().filter(|_| is_behind) {
+            fold::load((&self.log, postgres), &replica, &state, |bytes| {
+                progress(bytes);
+                true
+            })?;
+            let moved_on = || Error::NoPeer("its start has moved meanwhile".to_owned());
+            mark = replica.mark().ok_or_else(moved_on)?;
+        } else if replica.mark().is_none() && state.start == 0 {
             replica.clear()?;
             let whole_at = head.offset;
             replica.set_position(Some(Position { mark, whole_at }))?;
@@ -152,12 +207,12 @@ impl Copier {
                 continue;
             }
             if state.batches.is_empty() {
-                return Err(self.close_lost(head, &replica));
+                return Err(self.close_lost(&state, head, &replica));
             }
-            for batch in state.batches {
-                let (changes, next) = (decode(&batch)?, mark.after(&batch));
+            for batch in &state.batches {
+                let (changes, next) = (decode(batch)?, mark.after(batch));
                 if changes.previous_digest != mark.digest {
-                    return Err(self.close_lost(head, &replica));
+                    return Err(self.close_lost(&state, head, &replica));
                 }
                 replica.advance([mark, next], &changes)?;
                 mark = next;
@@ -188,8 +243,8 @@ impl Copier {
         if state.closed.is_none() {
             self.wait_for_lease(&state)?;
             let why = format!(
-                "it was moved to the directory {} {}; start one coordinator there, without --log",
-                directory.display(),
+                "{}{}; start one coordinator there, without --log",
+                moved_to(directory),
                 claim(directory)?
             );
             state = self.wait(self.log.close_at(&state, end, &why))?;
@@ -201,7 +256,8 @@ impl Copier {
         let journal = Journal::open_image(Arc::clone(&replica.image), Options::new(PLAIN_ROLE))?.journal;
         replica.image.note_end(journal.durable_lsn())?;
         journal.close()?;
-        audit_once(&*replica.image, &claim(directory)?, audit)?;
+        let id = claim(directory)?;
+        audit_once(&*replica.image, id.as_bytes(), &audit(&id))?;
         Ok(set_role(directory, PLAIN_ROLE)?)
     }
 
@@ -227,15 +283,22 @@ impl Copier {
     }
 
     fn wait<T>(&self, call: impl Future<Output = T>) -> T {
-        self.log.etcd.runtime.block_on(call)
+        self.log.runtime.block_on(call)
+    }
+
+    fn has_log_already(&self) -> Error {
+        self.refusal(match self.settings.is_postgres() {
+            true => "already has a log; give another database, or drop the schema covenant_log if that log was moved out",
+            false => "already has a log; give another /PREFIX",
+        })
     }
 
     fn refusal(&self, why: &str) -> Error {
-        Error::OtherLog(format!("{} {why}", self.settings.url))
+        Error::OtherLog(format!("{} {why}", self.log.url))
     }
 
     /// Closes a log that has lost data (H8), or a rerun with an empty directory would move the shortened log out.
-    fn close_lost(&self, head: Mark, replica: &Replica) -> Error {
+    fn close_lost(&self, seen: &State, head: Mark, replica: &Replica) -> Error {
         let Some(Position { mark, whole_at }) = replica.position().filter(|at| at.mark.log == head.log)
         else {
             return self.not_continued();
@@ -245,45 +308,25 @@ impl Copier {
             return Error::NoPeer(format!("its batch at offset {} was deleted", mark.offset));
         }
         let why = "it lacks what a replica has, so etcd has lost data; follow docs/operating/runbook.md, LOG_CLOSED";
-        let failed = self.wait(self.log.close(why)).err();
+        let why = if self.settings.is_postgres() {
+            WENT_BACK
+        } else {
+            why
+        };
+        let failed = self.wait(self.log.close(seen, why)).err();
         failed.unwrap_or_else(|| self.not_continued())
     }
 
     fn not_continued(&self) -> Error {
         self.refusal(
-            "does not continue the replica in the directory; check both names. If etcd has lost data, the replica may lack \
+            "does not continue the replica in the directory; check both names. If the store has lost data, the replica may lack \
              decisions too, and must be restored: docs/operating/runbook.md, LOG_CLOSED",
         )
     }
 }
 
-fn place(replica: &Replica, mark: Mark) -> Result<(), Error> {
-    replica.set_position(Some(Position { mark, whole_at: 0 }))?;
-    replica.force()
-}
-
-/// Packs all values into batches, passes each to `take` with the marks before and after it, and returns the last mark.
-fn each_batch(
-    replica: &Replica,
-    mut mark: Mark,
-    mut take: impl FnMut([Mark; 2], Vec<u8>) -> Result<(), Error>,
-) -> Result<Mark, Error> {
-    replica.each_piece(|mut piece| {
-        piece.previous_digest = mark.digest;
-        let (from, batch) = (mark, piece.encode_to_vec());
-        mark = from.after(&batch);
-        take([from, mark], batch)
-    })?;
-    Ok(mark)
-}
-
-fn audit_once(image: &dyn Image, id: &str, audit: impl Fn(&str) -> Vec<u8>) -> Result<(), Error> {
-    let top = Key::new(&[0xff; 9]).expect("it is short");
-    let last = image.scan_back(Space::Chain, &top).next().transpose()?;
-    if !last.is_some_and(|(_, link)| String::from_utf8_lossy(&link).contains(id)) {
-        add_to_chain(image, &audit(id))?;
-    }
-    Ok(())
+fn moved_to(directory: &Path) -> String {
+    format!("it was moved to the directory {} ", directory.display())
 }
 
 fn read_claim(directory: &Path) -> Option<String> {
@@ -296,7 +339,7 @@ fn is_closed_for(state: &State, directory: &Path) -> bool {
     both.is_some_and(|(why, claim)| why.contains(&claim))
 }
 
-/// The directory's durable claim. It is never replaced, because a killed command's request may still reach etcd.
+/// The directory's durable claim. It is never replaced, because a killed command's request may still reach the store.
 fn claim(directory: &Path) -> Result<String, Error> {
     let (path, new) = (
         directory.join(CLAIM_FILE),

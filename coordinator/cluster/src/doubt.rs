@@ -1,6 +1,6 @@
 //! Notices that the owner's process has died, so that nobody waits for its lease (H9).
 //!
-//! A firewall breaks and refuses connections just as a death does. So the standby only writes its *doubt* to etcd, and a
+//! A firewall breaks and refuses connections just as a death does. So the standby only writes its *doubt* to the store, and a
 //! living owner answers that with a heartbeat.
 
 use std::sync::{Arc, Weak};

@@ -12,6 +12,15 @@ pub enum Error {
     /// etcd did not answer, or refused; a write may have happened. Worth trying again.
     #[error("etcd cannot be used: {0}")]
     Unavailable(String),
+    /// The log's PostgreSQL did not answer, or refused; a write may have happened. Worth trying again.
+    #[error("the log's database cannot be used: {0}")]
+    Database(String),
+    /// The log's PostgreSQL is not the one on which it was last served. An operator can accept that.
+    #[error("{0}")]
+    Moved(String),
+    /// The log's PostgreSQL has lost decisions. An operator can let a replica take its place.
+    #[error("{0}")]
+    WentBack(String),
     /// etcd has reached its quota. Worth trying again.
     #[error(
         "etcd has reached its quota; run `etcdctl compact REVISION`, `etcdctl defrag` and `etcdctl alarm disarm`, or raise --quota-backend-bytes"
@@ -19,24 +28,24 @@ pub enum Error {
     Quota,
     /// No other member provided a copy of its replica. Worth trying again.
     #[error(
-        "etcd no longer has the beginning of the log, and no member provided a copy of its replica ({0}); \
+        "the store no longer has the beginning of the log, and no member provided a copy of its replica ({0}); \
          start a coordinator that has one"
     )]
     NoPeer(String),
-    /// etcd has no log, and this member may not create one. Worth trying again.
+    /// The store has no log, and this member may not create one. Worth trying again.
     #[error(
         "{0} has no log; waiting for one. `covenant config check` says whether one will be created. For a new cluster \
          without init = \"once\", start one coordinator with --init; otherwise correct --log"
     )]
     NoLog(String),
-    /// etcd's log is not the replica's, or this version cannot read it.
+    /// The store's log is not the replica's, or this version cannot read it.
     #[error("{0}")]
     OtherLog(String),
     /// Nobody may serve this log again: it lost its end, or was moved.
-    #[error("the log on etcd is closed: {0}")]
+    #[error("the log is closed: {0}")]
     Closed(String),
     /// The log cannot be moved, because a coordinator serves it.
-    #[error("a coordinator still uses the log on etcd; stop all of them, and run the command again")]
+    #[error("a coordinator still uses the log; stop all of them, and run the command again")]
     InUse,
     /// The replica cannot be read or written.
     #[error(transparent)]
@@ -50,6 +59,9 @@ impl Error {
         match self {
             Self::Settings(_) => "CONFIG",
             Self::Unavailable(_) => "ETCD_UNAVAILABLE",
+            Self::Database(_) => "LOG_UNAVAILABLE",
+            Self::Moved(_) => "LOG_MOVED",
+            Self::WentBack(_) => "LOG_WENT_BACK",
             Self::Quota => "ETCD_FULL",
             Self::NoPeer(_) => "NO_REPLICA",
             Self::NoLog(_) => "NO_LOG",
@@ -63,7 +75,13 @@ impl Error {
     pub(crate) fn is_transient(&self) -> bool {
         matches!(
             self,
-            Self::Unavailable(_) | Self::Quota | Self::NoPeer(_) | Self::NoLog(_)
+            Self::Unavailable(_)
+                | Self::Database(_)
+                | Self::Moved(_)
+                | Self::WentBack(_)
+                | Self::Quota
+                | Self::NoPeer(_)
+                | Self::NoLog(_)
         )
     }
 

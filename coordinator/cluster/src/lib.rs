@@ -1,19 +1,24 @@
-//! Keeps the coordinator's log on etcd, and decides which coordinator owns it. See protocol.md, section 14.
+//! Keeps the coordinator's log in PostgreSQL or on etcd, and decides which coordinator owns it. See protocol.md,
+//! section 14.
 //!
-//! etcd is the commit point and holds the recent batches. History would not fit there, so each [`Member`] applies the
-//! committed batches to a [`Replica`] on its own disk. The owner has the leadership, a [`Tenure`], which is the journal's `Image`.
+//! That *store* is the commit point and holds the recent batches. Each [`Member`] applies the committed batches to a
+//! [`Replica`] on its own disk. PostgreSQL also holds the history, which would not fit on etcd. The owner has the
+//! leadership, a [`Tenure`], which is the journal's `Image`.
 //!
-//! Ownership rests on plain transactions, not on etcd's leases or watches: a lease is extended whenever etcd elects a
-//! leader, and a watch breaks at a compaction. Leases serve only as the heartbeat of an idle cluster.
+//! Ownership rests on plain transactions. An etcd lease is extended whenever etcd elects a leader, a watch breaks at a
+//! compaction, and an advisory lock fails behind a pooler and misses a frozen owner.
 
+mod accidents;
 mod announce;
 mod copy;
 mod doubt;
 mod error;
 mod etcd;
+mod fold;
 mod lacks;
 mod log;
 mod member;
+mod postgres;
 mod probe;
 mod pulse;
 mod replica;
@@ -22,10 +27,11 @@ mod space;
 mod space_watch;
 mod standby;
 mod start;
+mod store;
 mod upkeep;
 mod view;
-mod wire;
 
+pub use accidents::Acceptance;
 pub use copy::Copier;
 pub use error::Error;
 pub use lacks::{Access, Databases};

@@ -1,10 +1,11 @@
-//! Looks at the log on etcd without becoming a member of its cluster, and creates the log for a first start.
+//! Looks at a shared log without becoming a member of its cluster, and creates the log for a first start.
 
-use crate::log::{Log, Mark};
+use crate::log::{Log, Store};
+use crate::postgres::Postgres;
 use crate::space::Space;
 use crate::{Error, Settings, etcd, space_watch};
 
-/// A connection to the etcd of one log.
+/// A connection to the store of one log.
 pub struct Probe {
     log: Log,
     settings: Settings,
@@ -18,28 +19,46 @@ impl Probe {
         Ok(Self { log, settings })
     }
 
-    /// Whether etcd has the log. It changes nothing.
+    /// The log's URL, without a password.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.log.url
+    }
+
+    /// Whether the store has the log. It changes nothing.
     ///
     /// # Errors
-    /// If etcd would refuse a coordinator's largest write, or the log is closed.
+    /// If the store would refuse or could lose a coordinator's writes, or the log is closed for good.
     pub async fn has_log(&self) -> Result<bool, Error> {
-        let state = self.log.check_limits().await?;
-        state
-            .closed
-            .map_or(Ok(state.head.is_some()), |why| Err(Error::Closed(why)))
+        self.log.check_settings().await?;
+        let state = self.log.confirmed_state().await?;
+        if let Some(postgres) = self.log.postgres().filter(|_| state.head.is_none()) {
+            postgres.check_may_create().await?;
+        }
+        let closed = state.closed.clone().filter(|_| !state.has_gone_back());
+        closed.map_or(Ok(state.head.is_some()), |why| Err(Error::Closed(why)))
     }
 
     /// Creates the log, unless there is one.
     ///
     /// # Errors
-    /// If etcd cannot be used.
+    /// If the store cannot be used.
     pub async fn create_log(&self) -> Result<(), Error> {
-        self.log.create(Mark::beginning(crate::random()?)).await.map(drop)
+        self.log.create().await.map(drop)
     }
 
     /// What does not stop a start, but needs an operator sooner or later: a member that does not answer, or too little room.
     pub async fn warnings(&self) -> Vec<String> {
-        let (etcd, mut warnings, mut spaces) = (&self.log.etcd, Vec::new(), Vec::new());
+        let etcd = match &self.log.store {
+            Store::Etcd(etcd) => etcd,
+            Store::Postgres(postgres) => {
+                return self
+                    .warnings_of(postgres)
+                    .await
+                    .unwrap_or_else(|why| vec![why.to_string()]);
+            }
+        };
+        let (mut warnings, mut spaces) = (Vec::new(), Vec::new());
         let mut is_size_denied = false;
         for (address, size) in etcd.addresses().zip(etcd.sizes().await) {
             match size {
@@ -58,5 +77,16 @@ impl Probe {
         warnings.extend(space_watch::warning(&fullest, &self.settings, is_size_denied));
         warnings.extend(fullest.problems().into_iter().map(|(_, why)| why));
         warnings
+    }
+
+    async fn warnings_of(&self, postgres: &Postgres) -> Result<Vec<String>, Error> {
+        let (mut warnings, state) = (postgres.warnings().await?, self.log.state().await?);
+        warnings.extend(postgres.health().await?.1.into_iter().map(|(_, why)| why));
+        if state.change().is_some() || state.has_gone_back() {
+            let why = "the log's database has failed over, was restored or is a clone, so nothing is decided; \
+                `covenant status` says how to go on";
+            warnings.push(why.to_owned());
+        }
+        Ok(warnings)
     }
 }

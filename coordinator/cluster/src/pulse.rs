@@ -5,13 +5,13 @@
 //! nothing: that is still the job of the owner's key.
 //!
 //! etcd renews every lease when it elects a leader, which can delay a takeover by the time of that election. So a
-//! busy cluster does not use pulses.
+//! busy cluster does not use pulses. PostgreSQL has none, so there the heartbeats are always written.
 
 use std::time::Duration;
 
 use crate::Error;
 use crate::etcd::Etcd;
-use crate::wire::{Grant, LeaseId, Remaining};
+use crate::etcd::wire::{Grant, LeaseId, Remaining};
 
 /// The time after which etcd drops a pulse that nobody renews. It is below the five minutes at which etcd would begin
 /// to store remaining times, which would make a pulse look older after an election.
@@ -28,7 +28,8 @@ impl Pulse {
     }
 
     /// Renews the pulse, creating it if needed. Returns whether etcd confirmed that within `timeout`.
-    pub(crate) async fn beat(self, etcd: &Etcd, timeout: Duration) -> bool {
+    pub(crate) async fn beat(self, etcd: Option<&Etcd>, timeout: Duration) -> bool {
+        let Some(etcd) = etcd else { return false };
         let beat = async {
             let path = "/etcdserverpb.Lease/LeaseKeepAlive";
             let renewed: Remaining = etcd.call(path, &LeaseId { id: self.0 }).await?;
@@ -43,7 +44,8 @@ impl Pulse {
     }
 
     /// The pulse has not been renewed for at least this long. `None` if etcd does not have it.
-    pub(crate) async fn silence(self, etcd: &Etcd) -> Result<Option<Duration>, Error> {
+    pub(crate) async fn silence(self, etcd: Option<&Etcd>) -> Result<Option<Duration>, Error> {
+        let Some(etcd) = etcd else { return Ok(None) };
         let path = "/etcdserverpb.Lease/LeaseTimeToLive";
         let left: Remaining = etcd.call(path, &LeaseId { id: self.0 }).await?;
         // etcd rounds the remaining time down to whole seconds.

@@ -1,4 +1,4 @@
-//! Keeps a member's copy of the journal on its own disk, and applies only what etcd has committed (H2).
+//! Keeps a member's copy of the journal on its own disk, and applies only what the store has committed (H2).
 //!
 //! Changes only put and delete, so applying the log again from an earlier mark gives the same values. That is why a
 //! crash in the middle of a batch does no harm, and why a replica can be copied while it changes.
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use covenant_journal::limits::CHUNK_BYTES;
-use covenant_journal::{Batch, Change, Image, Key, NEWEST_FORMAT, Options, Room, Scan, Space};
+use covenant_journal::{Batch, Change, Image, Key, NEWEST_FORMAT, Options, Room, Scan, Space, add_to_chain};
 use covenant_proto::log::v1::{ImageChange, ImageChanges};
 use covenant_proto::v1::CopyReplicaResponse;
 use prost::Message;
@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use crate::log::{Mark, json};
 use crate::{Error, lock};
 
-/// The role of a replica's directory. No coordinator starts on it without etcd, because it may lack the last decisions.
+/// The role of a replica's directory. No coordinator starts on it alone, because it may lack the last decisions.
+/// The text is stored, and is the same for PostgreSQL.
 pub const REPLICA_ROLE: &str = "coordinator on etcd";
 
 /// Whether a directory's role marks it as a replica, active or retired.
@@ -104,6 +105,17 @@ impl Replica {
         Some(self.position()?.mark)
     }
 
+    /// The end of the last batch that has changed any value.
+    pub(crate) fn settled_offset(&self) -> u64 {
+        let _writing = lock(&self.writing);
+        self.mark().map_or(0, |mark| mark.offset)
+    }
+
+    pub(crate) fn get(&self, space: u32, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        let (space, key) = address(space, key)?;
+        Ok(self.image.get(space, &key)?)
+    }
+
     pub(crate) fn durable(&self) -> Option<Mark> {
         *lock(&self.durable)
     }
@@ -158,7 +170,7 @@ impl Replica {
         Ok(())
     }
 
-    fn write(&self, changes: &ImageChanges) -> Result<(), Error> {
+    pub(crate) fn write(&self, changes: &ImageChanges) -> Result<(), Error> {
         if changes.format > NEWEST_FORMAT {
             return Err(Error::unreadable(format!("a batch of format {}", changes.format)));
         }
@@ -166,13 +178,11 @@ impl Replica {
         for together in changes.changes.chunk_by(|_, next| next.with_previous) {
             let mut batch = Batch::new();
             for change in together {
-                let space = Space::ALL.into_iter().find(|space| *space as u32 == change.space);
-                match (space.zip(Key::new(&change.key)), &change.value) {
-                    (Some((space, key)), Some(value)) if value.len() <= CHUNK_BYTES => {
-                        batch.put(space, key, value)
-                    }
-                    (Some((space, key)), None) => batch.delete(space, key),
-                    _ => return Err(Error::unreadable("a change of the log")),
+                let (space, key) = address(change.space, &change.key)?;
+                match &change.value {
+                    Some(value) if value.len() <= CHUNK_BYTES => batch.put(space, key, value),
+                    Some(_) => return Err(Error::unreadable("a change of the log")),
+                    None => batch.delete(space, key),
                 }
             }
             self.image.apply(&batch)?;
@@ -268,6 +278,13 @@ impl Replica {
     }
 }
 
+fn address(space: u32, key: &[u8]) -> Result<(Space, Key), Error> {
+    let space = Space::ALL.into_iter().find(|one| *one as u32 == space);
+    space
+        .zip(Key::new(key))
+        .ok_or_else(|| Error::unreadable("a change of the log"))
+}
+
 fn read_position(bytes: &[u8]) -> Result<Position, Error> {
     serde_json::from_slice(bytes).map_err(|_| Error::unreadable("the position of a replica"))
 }
@@ -291,4 +308,34 @@ pub(crate) fn without_position(space: Space, scan: Scan) -> Scan {
             move |item| !matches!(item, Ok((key, _)) if space == Space::Meta && *key == position_key()),
         ),
     )
+}
+
+pub(crate) fn place(replica: &Replica, mark: Mark) -> Result<(), Error> {
+    replica.set_position(Some(Position { mark, whole_at: 0 }))?;
+    replica.force()
+}
+
+/// Packs all values into batches, passes each to `take` with the marks before and after it, and returns the last mark.
+pub(crate) fn each_batch(
+    replica: &Replica,
+    mut mark: Mark,
+    mut take: impl FnMut([Mark; 2], Vec<u8>) -> Result<(), Error>,
+) -> Result<Mark, Error> {
+    replica.each_piece(|mut piece| {
+        piece.previous_digest = mark.digest;
+        let (from, batch) = (mark, piece.encode_to_vec());
+        mark = from.after(&batch);
+        take([from, mark], batch)
+    })?;
+    Ok(mark)
+}
+
+/// Adds an entry to the audit log, unless the last one contains `id`.
+pub(crate) fn audit_once(image: &dyn Image, id: &[u8], entry: &[u8]) -> Result<(), Error> {
+    let top = Key::new(&[0xff; 9]).expect("it is short");
+    let last = image.scan_back(Space::Chain, &top).next().transpose()?;
+    if !last.is_some_and(|(_, link)| link.windows(id.len()).any(|part| part == id)) {
+        add_to_chain(image, entry)?;
+    }
+    Ok(())
 }

@@ -1,19 +1,21 @@
-//! The table `[etcd]` of the coordinator's configuration.
+//! The table `[cluster]` of the coordinator's configuration, whose other name is `[etcd]`.
 
 use std::time::Duration;
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 const OFF: &str = "off";
 
-/// Where the log is on etcd, and how it is kept. A string setting is `off` when it is not set.
+/// Where the shared log is, and how it is kept. A string setting is `off` when it is not set.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct Settings {
-    /// `etcd://HOST:PORT,HOST:PORT/PREFIX`; the port is 2379 and the prefix `covenant` by default.
+    /// `postgres://USER@HOST/DATABASE`, or `etcd://HOST:PORT,HOST:PORT/PREFIX`. For etcd, the port is 2379 and the prefix
+    /// `covenant` by default.
     pub url: String,
-    /// Whether to create the log if etcd has none.
+    /// Whether to create the log if the store has none.
     pub create: bool,
     /// The URL at which clients and other coordinators reach this one; by default the address that it listens on.
     pub advertise: String,
@@ -21,7 +23,7 @@ pub struct Settings {
     pub lease_ms: u64,
     /// Whether standbys wait for this owner's lease even if its process has died.
     pub wait_for_lease: bool,
-    /// The minimum amount of log that etcd keeps. At eight times as much, new work is refused.
+    /// The minimum amount of log that the store keeps as batches. At eight times as much on etcd, new work is refused.
     pub keep_bytes: u64,
     /// How many coordinators must have a batch on their disks before it is deleted from etcd.
     pub copies: usize,
@@ -31,7 +33,7 @@ pub struct Settings {
     pub quota_bytes: u64,
     /// The user, if etcd has authentication.
     pub user: String,
-    /// A file with that user's password.
+    /// A file with the password of that user, or of the user in PostgreSQL's URL.
     pub password_file: String,
     /// A directory with etcd's ca.crt, and tls.crt and tls.key if it asks for them. Turns on TLS.
     pub tls_dir: String,
@@ -61,11 +63,39 @@ pub(crate) fn given(text: &str) -> Option<&str> {
 }
 
 impl Settings {
-    /// Whether the log is on etcd. An empty URL counts, and is refused: an unset variable must not start a second
+    /// Whether the log is shared. An empty URL counts, and is refused: an unset variable must not start a second
     /// coordinator.
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.url != OFF
+    }
+
+    /// Whether the log is in PostgreSQL.
+    #[must_use]
+    pub fn is_postgres(&self) -> bool {
+        matches!(self.url.split_once("://"), Some(("postgres" | "postgresql", _)))
+    }
+
+    /// A key that is set, although only etcd could use it. To ignore it would leave the connection unprotected.
+    #[must_use]
+    pub fn misplaced_key(&self) -> Option<&'static str> {
+        let keys = [("etcd.user", &self.user), ("etcd.tls_dir", &self.tls_dir)];
+        let found = keys
+            .into_iter()
+            .find(|(_, value)| self.is_postgres() && given(value).is_some());
+        found.map(|(key, _)| key)
+    }
+
+    pub(crate) fn url_with_password_file(&self) -> String {
+        let Some(path) = given(&self.password_file) else {
+            return self.url.clone();
+        };
+        let url = self.url.trim_end_matches(['?', '&']);
+        let separator = if url.contains('?') { '&' } else { '?' };
+        format!(
+            "{url}{separator}password_file={}",
+            utf8_percent_encode(path, NON_ALPHANUMERIC)
+        )
     }
 
     /// The members of etcd and the prefix of the keys; `None` if the URL has another form.
@@ -107,7 +137,16 @@ impl Settings {
         Duration::from_millis(self.lease_ms)
     }
 
+    /// 0 if there is no limit.
     pub(crate) fn max_kept_bytes(&self) -> u64 {
-        8 * self.keep_bytes
+        if self.is_postgres() {
+            0
+        } else {
+            8 * self.keep_bytes
+        }
+    }
+
+    pub(crate) fn keeps_too_much(&self, kept_bytes: u64) -> bool {
+        (1..kept_bytes).contains(&self.max_kept_bytes())
     }
 }

@@ -3,7 +3,7 @@
 //! At its quota etcd refuses every write, also a takeover, until an operator has repaired it. So new work is refused a
 //! little earlier, while what is running can still finish.
 
-use crate::wire::Size;
+use crate::etcd::wire::Size;
 use crate::{Error, Settings};
 
 /// The default of etcd's `--quota-backend-bytes`.

@@ -1,15 +1,20 @@
-//! Asks etcd periodically for the size of its database, and whether this coordinator may compact its history.
+//! Asks the store periodically for its size, and for what else may need an operator.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use crate::etcd::wire::Size;
+use crate::log::Store;
 use crate::member::Task;
+use crate::postgres::Postgres;
 use crate::space::Space;
-use crate::wire::Size;
 use crate::{Error, Member, Settings, lock};
 
 const SIZE_PERIOD: Duration = Duration::from_secs(1);
+
+/// The same for PostgreSQL, which has no quota.
+const HEALTH_PERIOD: Duration = Duration::from_secs(5);
 
 /// How often the right to compact is checked. An operator may change roles, or turn authentication on, at any time.
 const RIGHT_PERIOD: Duration = Duration::from_secs(60);
@@ -22,7 +27,16 @@ pub(crate) async fn run(member: Weak<Member>) {
         .upgrade()
         .filter(|one| !one.has_left.load(Ordering::Acquire))
     {
-        let (etcd, settings, before) = (&member.log.etcd, &member.settings, member.space());
+        let etcd = match &member.log.store {
+            Store::Etcd(etcd) => etcd,
+            Store::Postgres(postgres) => {
+                let is_answered = look_at_postgres(&member, postgres, &mut has_warned).await.is_ok();
+                drop(member);
+                tokio::time::sleep(if is_answered { HEALTH_PERIOD } else { SIZE_PERIOD }).await;
+                continue;
+            }
+        };
+        let (settings, before) = (&member.settings, member.space());
         let mut is_compaction_denied = before.is_compaction_denied;
         let sizes = etcd.sizes().await;
         if settings.compact
@@ -48,14 +62,35 @@ pub(crate) async fn run(member: Weak<Member>) {
         }
         *lock(&member.space) = space;
         member.note(Task::Space, space.has_alarm.then_some(&Error::Quota));
-        for (code, why) in space.problems() {
-            if !space.has_alarm && before.problems().iter().all(|(known, _)| *known != code) {
-                tracing::error!(code, "{why}");
-            }
-        }
+        report(&member, space.problems(), space.has_alarm);
         drop(member);
         tokio::time::sleep(SIZE_PERIOD).await;
     }
+}
+
+async fn look_at_postgres(member: &Member, postgres: &Postgres, has_warned: &mut bool) -> Result<(), Error> {
+    let (bytes, problems) = postgres.health().await?;
+    lock(&member.space).bytes = bytes;
+    report(member, problems, false);
+    if !*has_warned {
+        postgres
+            .warnings()
+            .await?
+            .iter()
+            .for_each(|why| tracing::warn!("{why}"));
+        *has_warned = true;
+    }
+    Ok(())
+}
+
+fn report(member: &Member, problems: Vec<(&'static str, String)>, is_logged: bool) {
+    let mut before = lock(&member.store_problems);
+    for (code, why) in &problems {
+        if !is_logged && before.iter().all(|(known, _)| known != code) {
+            tracing::error!(code, "{why}");
+        }
+    }
+    *before = problems;
 }
 
 /// What is unwise about the setup, although nothing is wrong yet.

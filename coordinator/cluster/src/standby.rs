@@ -1,4 +1,4 @@
-//! Follows the log, copies another replica if etcd has deleted needed batches, and takes over when the owner is gone.
+//! Follows the log, replaces a replica for which the store has no batches, and takes over when the owner is gone.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,11 +9,11 @@ use covenant_net::{Dialer, Role};
 use covenant_proto::v1::CopyReplicaRequest;
 use covenant_proto::v1::cluster_service_client::ClusterServiceClient;
 
-use crate::log::{Mark, Owner, READ_BYTES, State};
+use crate::log::{Mark, Owner, READ_BYTES, REWRITING, State, WENT_BACK};
 use crate::member::Task;
 use crate::replica::{Position, decode};
 use crate::view::Seen;
-use crate::{Error, Member, Tenure, doubt, etcd, lock, upkeep};
+use crate::{Error, Member, Tenure, doubt, etcd, fold, lock, upkeep};
 
 /// How often an up-to-date standby polls for new batches.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
@@ -25,6 +25,9 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A copy logs its progress after this many pieces.
 const PROGRESS_PIECES: u64 = 64;
+
+/// Reading the store does so after this many bytes.
+const PROGRESS_BYTES: u64 = 16 << 20;
 
 /// Callbacks with which a standby maintains in-memory state, so that a takeover need not read history.
 pub trait Follower {
@@ -55,6 +58,11 @@ impl Member {
             match looked {
                 Err(error) if error.is_transient() => {
                     self.note(Task::Log, Some(&error));
+                    lock(&self.witness).lose_sight();
+                    if matches!(error, Error::Moved(_) | Error::WentBack(_)) {
+                        self.set_progress(false, 0);
+                        follower.waiting();
+                    }
                     std::thread::sleep(RETRY_PAUSE);
                 }
                 Ok(None) => self.note(Task::Log, None),
@@ -65,7 +73,7 @@ impl Member {
     }
 
     pub(crate) fn wait<T>(&self, call: impl Future<Output = T>) -> T {
-        self.log.etcd.runtime.block_on(call)
+        self.log.runtime.block_on(call)
     }
 
     fn look(self: &Arc<Self>, follower: &mut dyn Follower) -> Result<Option<Arc<Tenure>>, Error> {
@@ -77,7 +85,7 @@ impl Member {
         let mark = self.replica.mark();
         let state = self.wait(self.log.read(mark.map(|mark| mark.offset)))?;
         if !self.limits_fit.load(Ordering::Relaxed) {
-            self.wait(self.log.check_limits())?;
+            self.wait(self.log.check_settings())?;
             self.limits_fit.store(true, Ordering::Relaxed);
         }
         // Closing the log (H8) is permanent, so rule out a stale read first.
@@ -88,33 +96,54 @@ impl Member {
         }
         let Some(head) = self.check(&state, mark)? else {
             if !self.settings.create {
-                return Err(Error::NoLog(self.settings.url.clone()));
+                return Err(Error::NoLog(self.log.url.clone()));
             }
-            return self
-                .wait(self.log.create(Mark::beginning(crate::random()?)))
-                .map(|_| None);
+            return self.wait(self.log.create()).map(|_| None);
         };
         let pulse_silence = self.wait(self.log.pulse_silence(&state))?;
         lock(&self.view).update(&state, pulse_silence);
-        let Some(mark) = mark.filter(|mark| mark.offset >= state.start) else {
-            self.set_progress(false, head.offset);
-            follower.reset();
-            return self.replace_replica(&state, head).map(|()| None);
+        let is_at_end = match state.closed.as_deref() {
+            Some(REWRITING) => Ok(true),
+            _ => self.catch_up(&state, head, follower),
         };
-        let (was_ready, behind) = (self.progress().0, head.offset.saturating_sub(mark.offset));
-        self.set_progress(was_ready && behind < 8 * READ_BYTES, behind);
-        if self.follow(&state, mark, follower)? != head {
+        if state.has_gone_back() && matches!(is_at_end, Ok(true) | Err(Error::WentBack(_))) {
+            follower.reset();
+            return self.rewrite_if_accepted(&state).map(|()| None);
+        }
+        if !is_at_end? {
             return Ok(None);
         }
         self.is_new.store(false, Ordering::Relaxed);
         follower.caught_up(&self.replica.image);
-        self.set_progress(true, behind);
-        if self.is_free(&state) && !self.has_left.load(Ordering::Acquire) {
+        lock(&self.witness).note(&state);
+        let may_take = self.may_take_here(&state)?;
+        self.set_progress(true, self.progress().1);
+        if may_take && self.is_free(&state) && !self.has_left.load(Ordering::Acquire) {
             return self.take(&state, head);
         }
         follower.waiting();
         std::thread::sleep(POLL_PERIOD);
         Ok(None)
+    }
+
+    /// Brings the replica closer to `head`, and returns whether it is there.
+    fn catch_up(&self, state: &State, head: Mark, follower: &mut dyn Follower) -> Result<bool, Error> {
+        let Some(mark) = self.replica.mark().filter(|mark| mark.offset >= state.start) else {
+            self.set_progress(false, head.offset);
+            follower.reset();
+            lock(&self.witness).followed = None;
+            return self.replace_replica(state, head).map(|()| false);
+        };
+        let (was_ready, behind) = (self.progress().0, head.offset.saturating_sub(mark.offset));
+        self.set_progress(was_ready && behind < 8 * READ_BYTES, behind);
+        let end = self.follow(state, mark, follower)?;
+        if !was_ready && end.offset / PROGRESS_BYTES > mark.offset / PROGRESS_BYTES {
+            tracing::info!(
+                bytes_left = head.offset - end.offset,
+                "reading the recent part of the log"
+            );
+        }
+        Ok(end == head)
     }
 
     fn set_progress(&self, can_take_over: bool, behind_bytes: u64) {
@@ -127,13 +156,13 @@ impl Member {
 
     /// The log's end, if it is the replica's log.
     fn check(&self, state: &State, mark: Option<Mark>) -> Result<Option<Mark>, Error> {
-        if let Some(why) = &state.closed {
+        if let Some(why) = state.closed.as_ref().filter(|_| !state.has_gone_back()) {
             return Err(Error::Closed(why.clone()));
         }
         if mark.is_some_and(|mark| state.head.is_none_or(|head| head.log != mark.log)) {
-            let (url, found) = (&self.settings.url, state.head.map_or("no log", |_| "another log"));
+            let (url, found) = (&self.log.url, state.head.map_or("no log", |_| "another log"));
             return Err(Error::OtherLog(format!(
-                "the data directory is a replica, and {url} has {found}; correct --log or --data-dir. If etcd has lost its data, keep \
+                "the data directory is a replica, and {url} has {found}; correct --log or --data-dir. If the store has lost its data, keep \
                  this directory and follow docs/operating/runbook.md, LOG_CLOSED"
             )));
         }
@@ -172,8 +201,16 @@ impl Member {
         Err(self.close_lost(state, mark))
     }
 
-    /// H8: closes the log, because etcd has lost batches that this replica has. Members further behind cannot know.
+    /// H8: closes the log, because the store has lost batches that this replica has. Members further behind cannot know.
     fn close_lost(&self, state: &State, mark: Mark) -> Error {
+        if state.place.is_some() {
+            let why = format!("{WENT_BACK} that the replica of {} has", self.address);
+            let failed = state
+                .closed
+                .is_none()
+                .then(|| self.wait(self.log.close(state, &why)).err());
+            return failed.flatten().unwrap_or(Error::WentBack(why));
+        }
         let why = format!(
             "etcd's log, which ends at offset {}, does not continue the replica of {}, which ends at {}: etcd \
              was restored from an old copy, or keys were changed. Decisions may be missing there; keep every data \
@@ -182,7 +219,7 @@ impl Member {
             self.address,
             mark.offset
         );
-        self.wait(self.log.close(&why))
+        self.wait(self.log.close(state, &why))
             .err()
             .unwrap_or(Error::Closed(why))
     }
@@ -213,17 +250,22 @@ impl Member {
         }
     }
 
-    fn take(self: &Arc<Self>, seen: &State, end: Mark) -> Result<Option<Arc<Tenure>>, Error> {
-        let owner = Owner {
+    pub(crate) fn next_owner(&self, seen: &State) -> Result<Owner, Error> {
+        Ok(Owner {
             address: self.address.clone(),
             term: seen.owner.as_ref().map_or(0, |owner| owner.term) + 1,
             token: crate::random()?,
             lease_ms: self.settings.lease_ms,
             released_to: None,
-        };
+            place: seen.place.clone(),
+        })
+    }
+
+    fn take(self: &Arc<Self>, seen: &State, end: Mark) -> Result<Option<Arc<Tenure>>, Error> {
+        let owner = self.next_owner(seen)?;
         lock(&self.attempt).0 = Some(owner.token);
         let sent = Instant::now();
-        let state = self.wait(self.log.take(seen, end, &owner))?;
+        let state = self.wait(self.log.take(seen, end, &owner, self.unchecked_at_take(seen)))?;
         if !state.is_owned_by(&owner) {
             return Ok(None);
         }
@@ -233,16 +275,35 @@ impl Member {
             after_doubt = seen.is_doubted(),
             "this coordinator owns the log"
         );
-        let members = seen.members.clone();
+        lock(&self.witness).own(&owner);
+        let (members, unchecked) = (seen.members.clone(), state.unchecked.clone());
         lock(&self.view).update(&State { members, ..state }, None);
         self.set_progress(true, 0);
-        let leadership = Tenure::begin(self, owner, end, sent);
+        let leadership = Tenure::begin(self, owner, end, sent, unchecked);
         upkeep::start(&leadership);
+        match leadership.audit_acceptance() {
+            Err(_) if !leadership.lasts() => return Ok(None),
+            audited => audited?,
+        }
+        self.note(Task::Log, None);
         lock(&self.attempt).1 = Arc::downgrade(&leadership);
         Ok(Some(leadership))
     }
 
     fn replace_replica(&self, state: &State, head: Mark) -> Result<(), Error> {
+        if let Some(postgres) = self.log.postgres().filter(|_| state.start > 0) {
+            let mut logged = None;
+            return fold::load((&self.log, postgres), &self.replica, state, |bytes| {
+                if logged.replace(bytes / PROGRESS_BYTES) != Some(bytes / PROGRESS_BYTES) {
+                    tracing::info!(
+                        bytes,
+                        tables_bytes = self.space().bytes,
+                        "loading the log from its database"
+                    );
+                }
+                !self.has_left.load(Ordering::Acquire)
+            });
+        }
         if state.start == 0 {
             self.replica.clear()?;
             self.replica.set_position(Some(Position {

@@ -15,7 +15,7 @@ impl Member {
         replica: impl FnOnce() -> Result<Replica, Error>,
     ) -> Result<Arc<Self>, Error> {
         let member = Arc::new(Self::unstarted(settings, about, replica)?);
-        let runtime = member.log.etcd.runtime;
+        let runtime = member.log.runtime;
         runtime.spawn(announce::run(Arc::downgrade(&member)));
         runtime.spawn(space_watch::run(Arc::downgrade(&member)));
         runtime.spawn(doubt::run(Arc::downgrade(&member)));

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
 
 use crate::log::{Owner, State};
+use crate::member::Task;
 use crate::pulse::Pulse;
 use crate::view::{ANNOUNCE_PERIOD, View};
-use crate::{Error, Member, Settings, Tenure, doubt, lock};
+use crate::{Error, Member, Settings, Tenure, doubt, fold, lock};
 
 /// The maximum amount of log that one transaction deletes, because etcd does nothing else meanwhile.
 const MAX_TRIM_BYTES: u64 = 4 << 20;
@@ -26,7 +27,7 @@ const URGENT_COMPACT_PERIOD: Duration = Duration::from_secs(2);
 const FORGET_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
 pub(crate) fn start(leadership: &Arc<Tenure>) {
-    let runtime = leadership.member.log.etcd.runtime;
+    let runtime = leadership.member.log.runtime;
     runtime.spawn(renew(Arc::downgrade(leadership)));
     runtime.spawn(tidy(Arc::downgrade(leadership)));
 }
@@ -54,7 +55,7 @@ async fn renew(leadership: Weak<Tenure>) -> Option<()> {
         let state = leadership.insist(renew).await?;
         leadership.extend(*lock(&tried));
         lock(&member.view).update(&state, Some(Duration::ZERO));
-        let keeps_too_much = lock(&member.view).kept_bytes() > member.settings.max_kept_bytes();
+        let keeps_too_much = member.settings.keeps_too_much(lock(&member.view).kept_bytes());
         leadership
             .is_full
             .store(keeps_too_much || member.space().is_full(), Ordering::Relaxed);
@@ -69,7 +70,7 @@ async fn heartbeat(member: &Member, owner: &Owner, is_doubted: bool) -> Result<S
     let (log, pulse) = (&member.log, Pulse::of(owner.token));
     // etcd counts the space that a compaction has freed only at a later write.
     let is_idle = lock(&member.view).is_idle() && !member.space().is_full();
-    if is_doubted || !is_idle || !pulse.beat(&log.etcd, member.settings.lease() / 10).await {
+    if is_doubted || !is_idle || !pulse.beat(log.etcd(), member.settings.lease() / 10).await {
         return log.renew(owner, owner).await;
     }
     let state = log.read(None).await?;
@@ -101,15 +102,12 @@ async fn tidy(leadership: Weak<Tenure>) -> Option<()> {
         };
         start = state.start.max(start);
         if needless > start {
-            let to = needless.min(start + MAX_TRIM_BYTES);
-            start = leadership
-                .insist(|| log.unless_full(log.trim(&leadership.owner, start, to)))
-                .await?
-                .start;
+            start = trim(&leadership, start, needless).await?;
         }
         if let Some(address) = gone {
             leadership.insist(|| log.forget(&address)).await?;
         }
+        let Some(etcd) = log.etcd() else { continue };
         let (revision, end, at) = *planned.get_or_insert((state.revision, state.end(), Instant::now()));
         let period = match member.space().is_short() {
             true => URGENT_COMPACT_PERIOD,
@@ -123,8 +121,7 @@ async fn tidy(leadership: Weak<Tenure>) -> Option<()> {
                     .iter()
                     .any(|text| error.to_string().contains(text))
             };
-            if let Some(error) = log
-                .etcd
+            if let Some(error) = etcd
                 .compact(revision)
                 .await
                 .err()
@@ -136,7 +133,30 @@ async fn tidy(leadership: Weak<Tenure>) -> Option<()> {
     }
 }
 
-/// H7: the offset below which etcd need not keep the log.
+/// Deletes some batches from `start` on that begin below `needless`, and returns the new start.
+async fn trim(leadership: &Arc<Tenure>, start: u64, needless: u64) -> Option<u64> {
+    let (member, log, owner) = (&leadership.member, &leadership.member.log, &leadership.owner);
+    if log.etcd().is_some() {
+        let offsets = start..needless.min(start + MAX_TRIM_BYTES);
+        let trim = || log.unless_full(log.trim(owner, offsets.clone(), [None; 2], None));
+        return Some(leadership.insist(trim).await?.start);
+    }
+    let state = leadership.insist(|| log.read(Some(start))).await?;
+    if state.start != start {
+        return Some(state.start);
+    }
+    let (before, reader) = (state.folded, Arc::clone(member));
+    let read = tokio::task::spawn_blocking(move || fold::first_batches(&reader.replica, &state, needless));
+    let read = read.await.ok()?;
+    member.note(Task::Fold, read.as_ref().err());
+    let Ok((to, after, values)) = read else {
+        return Some(start);
+    };
+    let trim = || log.trim(owner, start..to, [before, Some(after)], Some(values.clone()));
+    Some(leadership.insist(trim).await?.start)
+}
+
+/// H7: the offset below which the store need not keep batches.
 fn needless_below(view: &View, settings: &Settings) -> u64 {
     let mut durable: Vec<u64> = view
         .members
@@ -153,5 +173,11 @@ fn needless_below(view: &View, settings: &Settings) -> u64 {
     let back = |times: u64| view.state.end().saturating_sub(times * settings.keep_bytes);
     // Keep batches for a slow or copying member, but only up to half of the maximum size.
     let slowest = durable.first().copied().unwrap_or(0).max(back(4));
-    back(1).min(has_copies).min(slowest)
+    // PostgreSQL keeps the values, so it needs no copies on disks.
+    let copied = if settings.is_postgres() {
+        u64::MAX
+    } else {
+        has_copies
+    };
+    back(1).min(copied).min(slowest)
 }

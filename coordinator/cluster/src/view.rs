@@ -149,13 +149,17 @@ impl View {
             && self.members.values().all(|seen| seen.presence.reads_pulses)
     }
 
-    /// The owner, unless it has released the log or its lease has ended.
+    /// The owner, unless it has released the log, its lease has ended, or PostgreSQL has had an accident.
     pub(crate) fn owner(&self) -> Option<&Owner> {
         let holds = |owner: &&Owner| {
             let lease = Duration::from_millis(owner.lease_ms);
             owner.released_to.is_none() && self.owner_heard().is_none_or(|heard| heard.elapsed() < lease)
         };
-        self.state.owner.as_ref().filter(holds)
+        self.state
+            .owner
+            .as_ref()
+            .filter(holds)
+            .filter(|owner| self.state.place.is_none() || self.state.is_owned_by(owner))
     }
 
     /// The live members, except the one at this address.

@@ -4,6 +4,7 @@
 //! Nothing here is stored: it is learnt again after a restart. The rules are in `covenant-agent` and `covenant-losses`.
 
 mod agents;
+mod asked;
 mod attempts;
 pub(crate) mod failures;
 mod holds;
@@ -32,6 +33,7 @@ use wait_graph::Waits;
 pub(crate) struct Databases {
     pub(crate) agents: Agents,
     pub(crate) abandoned: Abandoned,
+    pub(crate) asked: asked::Asked,
     pub(crate) attempts: attempts::Attempts,
     pub(crate) losses: LossMachine,
     pub(crate) holds: holds::Holds,

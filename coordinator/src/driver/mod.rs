@@ -204,6 +204,7 @@ impl Driver {
         if self.machine.is_serving() {
             self.update_phase();
             self.hand_over_if_full();
+            self.end_cold_start_if_asked();
         }
         self.step(Event::Tick);
     }

@@ -26,14 +26,19 @@ use crate::refusal;
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The calls that a standby answers too.
-const FOR_ALL: [&str; 3] = ["/GetCluster", "/ListLackedDatabases", "/CopyReplica"];
+const FOR_ALL: [&str; 4] = [
+    "/AcceptLog",
+    "/GetCluster",
+    "/ListLackedDatabases",
+    "/CopyReplica",
+];
 
 #[derive(Clone)]
 pub(super) struct ClusterApi(pub(super) Handle);
 
 impl ClusterApi {
-    fn member(&self) -> Result<Arc<Member>, Status> {
-        let why = "this coordinator keeps its log in a directory; a cluster needs `covenant serve --log etcd://HOST:PORT`";
+    pub(super) fn member(&self) -> Result<Arc<Member>, Status> {
+        let why = "this coordinator keeps its log in a directory; a cluster needs `covenant serve --log URL`";
         self.0
             .member
             .clone()
@@ -173,7 +178,7 @@ where
         let Some(member) = self.member.clone().filter(|_| !is_for_all) else {
             return Either::Left(self.services.call(request));
         };
-        // Each outcome of Execute is a durable record, so it needs no ownership check at etcd (H6).
+        // Each outcome of Execute is a durable record, so it needs no ownership check in the store (H6).
         let (is_execute, services) = (path.ends_with("/Execute"), self.services.clone());
         Either::Right(Box::pin(async move {
             if let Some(leadership) = member.tenure()
@@ -186,7 +191,7 @@ where
     }
 }
 
-fn not_owner(member: &Member) -> Status {
+pub(super) fn not_owner(member: &Member) -> Status {
     let owner = member.other_owner();
     let why = match (&owner, member.problem()) {
         (Some(owner), _) => format!("this coordinator is a standby; the owner is {owner}"),

@@ -7,6 +7,7 @@ mod cluster_service;
 mod convert;
 mod databases;
 mod feed;
+mod log_service;
 mod operators;
 mod page;
 mod partial_messages;
@@ -34,6 +35,7 @@ use covenant_proto::v1::history_service_server::HistoryServiceServer;
 use covenant_proto::v1::inventory_service_server::InventoryServiceServer;
 use covenant_proto::v1::key_service_server::KeyServiceServer;
 use covenant_proto::v1::lock_service_server::LockServiceServer;
+use covenant_proto::v1::log_service_server::LogServiceServer;
 use covenant_proto::v1::loss_service_server::LossServiceServer;
 use covenant_proto::v1::operator_service_server::OperatorServiceServer;
 use covenant_proto::v1::participant_service_server::ParticipantServiceServer;
@@ -109,6 +111,7 @@ pub(crate) async fn serve(
         )))
         .add_service(AdmissionServiceServer::new(AdmissionApi(handle.clone())))
         .add_service(EvidenceServiceServer::new(AdmissionApi(handle.clone())))
+        .add_service(LogServiceServer::new(cluster.clone()))
         .add_service(StampServiceServer::new(snapshots.clone()))
         .add_service(HistoryServiceServer::new(sagas.clone()).max_decoding_message_size(MAX_FRAME_BYTES));
     let operators = operator_service::OperatorApi {

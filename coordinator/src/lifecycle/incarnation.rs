@@ -1,7 +1,7 @@
 //! Runs one *incarnation* of a coordinator: starts the listeners, stands by if it is in a cluster, recovers, and runs the
 //! loop.
 //!
-//! With the log in a directory, a process has one incarnation. With the log on etcd, a new one begins whenever the process
+//! With the log in a directory, a process has one incarnation. In a cluster, a new one begins whenever the process
 //! loses the log, and keeps no state from the last one.
 
 use std::net::SocketAddr;

@@ -98,6 +98,26 @@ fn cluster(report: &mut Report, member: &covenant_cluster::Member) {
             "How far this replica was behind the log when it last checked.",
             behind,
         ),
+    ] {
+        report.gauge(name, help, value as f64);
+    }
+    if member.is_on_postgres() {
+        let help = "The size of the log's tables in PostgreSQL.";
+        report.gauge(
+            "covenant_cluster_tables_bytes",
+            help,
+            cluster.database_bytes as f64,
+        );
+    } else {
+        etcd(report, member);
+    }
+}
+
+fn etcd(report: &mut Report, member: &covenant_cluster::Member) {
+    let cluster = member.cluster();
+    let full = member.tenure().and_then(|leadership| leadership.why_full());
+    report.check("etcd_has_room", full.map_or(Ok(()), Err));
+    for (name, help, value) in [
         (
             "covenant_etcd_kept_bytes",
             "How much of the log etcd holds.",
@@ -108,17 +128,6 @@ fn cluster(report: &mut Report, member: &covenant_cluster::Member) {
             "When etcd holds more of the log than this, new work is refused.",
             cluster.max_kept_bytes,
         ),
-    ] {
-        report.gauge(name, help, value as f64);
-    }
-    etcd(report, member);
-}
-
-fn etcd(report: &mut Report, member: &covenant_cluster::Member) {
-    let cluster = member.cluster();
-    let full = member.tenure().and_then(|leadership| leadership.why_full());
-    report.check("etcd_has_room", full.map_or(Ok(()), Err));
-    for (name, help, value) in [
         (
             "covenant_etcd_database_bytes",
             "The size of the database file of etcd's fullest member; 0 if etcd does not report it.",

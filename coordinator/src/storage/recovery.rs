@@ -83,7 +83,7 @@ fn open(config: &Config, crash: &Crash, leadership: Option<Arc<Tenure>>) -> Resu
     let Some(leadership) = leadership else {
         return Ok(Journal::open(&config.data_dir, options)?);
     };
-    // A force may wait for etcd until the lease ends.
+    // A force may wait for the store until the lease ends.
     options.force_timeout += Duration::from_millis(config.etcd.lease_ms);
     let (end_process, held) = (options.on_fatal, Arc::clone(&leadership));
     // Losing the log ends this incarnation but not the process. The next owner settles the unknown result of the force.
@@ -114,12 +114,13 @@ pub(crate) fn recover(
     let checkpoint = opened.replay.checkpoint_lsn();
     // Read both clocks together: the machine computes timelines from this wall time plus the monotonic time elapsed.
     let started = Instant::now();
+    let has_lost = leadership.as_ref().is_some_and(|it| it.has_lost_its_end());
     let identity = Identity {
         new_lineage: Lineage(random()?),
         bits: random()? as u64,
         started: unix_millis(),
         archived,
-        tail_lost: opened.lost_tail.map(|lost| lost.forced),
+        tail_lost: (opened.lost_tail.map(|lost| lost.forced)).or(has_lost.then_some(last)),
         quarantined: archive.corrupt_items().shown().cloned().collect(),
     };
     // Stream the records, so that a log of millions is never in memory as a whole.

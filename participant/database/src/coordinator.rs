@@ -18,6 +18,7 @@ use covenant_proto::v1::agent_service_client::AgentServiceClient;
 use covenant_proto::v1::evidence_service_client::EvidenceServiceClient;
 use covenant_proto::v1::history_service_client::HistoryServiceClient;
 use covenant_proto::v1::inventory_service_client::InventoryServiceClient;
+use covenant_proto::v1::log_service_client::LogServiceClient;
 use covenant_proto::v1::participant_service_client::ParticipantServiceClient;
 use covenant_proto::v1::stamp_service_client::StampServiceClient;
 use covenant_proto::v1::{self, BranchVerdict};
@@ -64,6 +65,8 @@ pub(crate) struct Log {
     pub(crate) max_silence: Duration,
     /// The absent agents that a transaction waits for. Only an agent that has no session is told.
     pub(crate) awaited: Vec<Tag>,
+    /// Whether the coordinator wants to see the proofs (H13).
+    pub(crate) is_unchecked: bool,
 }
 
 pub(crate) struct Coordinator {
@@ -176,9 +179,10 @@ impl Coordinator {
                 .split(' ')
                 .filter_map(Tag::parse)
                 .collect();
-            Ok(response.map(|log| (log, lease_ms.unwrap_or(DEFAULT_LEASE_MS), awaited)))
+            let is_unchecked = response.metadata().contains_key(xa::UNCHECKED_HEADER);
+            Ok(response.map(|log| (log, lease_ms.unwrap_or(DEFAULT_LEASE_MS), awaited, is_unchecked)))
         };
-        let (log, lease_ms, awaited) = self.call(ask).await?;
+        let (log, lease_ms, awaited, is_unchecked) = self.call(ask).await?;
         let now = log.now.as_ref().and_then(covenant_client::from_timestamp);
         let (Some(lineage), Some(now)) = (log.log, now) else {
             return Err(Error::Coordinator("its answer lacks the log or the time".into()));
@@ -193,6 +197,7 @@ impl Coordinator {
             // The rest of the lease is for the statement that is running. MySQL counts in whole seconds.
             max_silence: Duration::from_secs((lease_ms / 1_000 * 3 / 5).max(1)),
             awaited,
+            is_unchecked,
         })
     }
 
@@ -293,6 +298,18 @@ impl Coordinator {
         let mut service = AdmissionServiceClient::new(self.channel.clone());
         let call = service.report_other_logs(self.request(older));
         self.call_if_known(call).await.map(|_| None)
+    }
+
+    pub(crate) async fn explain(&self, proofs: &[XaId], last: bool) -> Result<(), Error> {
+        let request = v1::ExplainProofsRequest {
+            database: self.name.to_string(),
+            xa_ids: proofs.iter().map(ToString::to_string).collect(),
+            last,
+        };
+        let mut service = LogServiceClient::new(self.channel.clone());
+        self.call(service.explain_proofs(self.request(request)))
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn release(&self, stored: Floor, proofs: &[XaId]) -> Result<Release, Error> {

@@ -8,7 +8,7 @@ use covenant_agent::BranchId;
 use covenant_agent::attestation::Judge;
 use covenant_agent::joining::{self, Holder, Joining, Steps};
 use covenant_agent::progress::{Coverage, Progress, Row, Stop};
-use covenant_agent::xa::{MAX_DURATION_MS, Tag};
+use covenant_agent::xa::{MAX_DURATION_MS, MAX_EXPLAINED, Tag, XaId};
 use covenant_codec::{frame, ids};
 use covenant_proto::v1::{JoinRequest, JoinResponse};
 use covenant_rules::{Hello, Incarnation, Lineage, Lsn, Millis, Xid};
@@ -130,6 +130,18 @@ impl Servers<'_> {
     fn connection(&mut self) -> Result<&mut Connection, Stop> {
         self.connection.as_mut().ok_or(Stop::TablesMissing)
     }
+
+    /// H13. A lost end has the youngest transactions, and those are read first.
+    async fn show_proofs(&mut self) -> Result<(), Error> {
+        let (tables, all) = (self.tables, 0..i64::MAX.cast_unsigned());
+        let proofs = tables.overdue_proofs(self.connection()?, all).await?;
+        let own = proofs.into_iter().filter(|branch| branch.log == tables.log);
+        let tag = tables.tag;
+        for some in Vec::from_iter(own.map(|branch| XaId { tag, branch })).chunks(MAX_EXPLAINED) {
+            self.coordinator.explain(some, false).await?;
+        }
+        self.coordinator.explain(&[], true).await
+    }
 }
 
 impl Steps<Error> for Servers<'_> {
@@ -195,6 +207,9 @@ impl Steps<Error> for Servers<'_> {
     }
 
     async fn hello(&mut self, hello: Hello) -> Result<Incarnation, Error> {
+        if self.log.is_unchecked {
+            self.show_proofs().await?;
+        }
         let (outbound, frames) = mpsc::channel(MAX_UNSENT_FRAMES);
         let greeting = JoinRequest {
             hello: Some(frame::hello(&hello)),

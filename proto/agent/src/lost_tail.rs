@@ -3,7 +3,7 @@
 //! Records that the coordinator has appended since its start cannot hide such a loss. Other participants do not need
 //! this, because their branches name the start that prepared them (Q4).
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 
 use covenant_rules::coordinator::Coordinator;
 use covenant_rules::{Hello, Lsn, Name};
@@ -18,6 +18,8 @@ pub struct LostTail {
     welcomed: BTreeMap<Name, bool>,
     /// The end of the log before this start, and its last record since.
     appended: Option<(Lsn, Lsn)>,
+    /// The agents that have shown a proof whose commit the log lacks, and have not been welcomed since (H13).
+    unexplained: BTreeSet<Name>,
 }
 
 impl LostTail {
@@ -31,6 +33,12 @@ impl LostTail {
     /// Notes that this name has got a session.
     pub fn note_welcome(&mut self, name: &Name) {
         self.welcomed.insert(name.clone(), true);
+        self.unexplained.remove(name);
+    }
+
+    /// Notes that this agent has a proof whose commit the log lacks. Returns whether that is news.
+    pub fn note_unexplained_proof(&mut self, name: &Name) -> bool {
+        self.unexplained.insert(name.clone())
     }
 
     /// Notes any record that the coordinator has appended.
@@ -49,11 +57,17 @@ impl LostTail {
     pub fn expose(&self, machine: &Coordinator, hello: &mut Hello) {
         let is_first = self.welcomed.get(&hello.name) == Some(&false);
         let mut positions = hello.positions.iter_mut();
-        if let Some((start, last)) = self.appended.filter(|_| is_first)
-            && let Some(seen) = positions.find(|seen| seen.lineage == machine.lineage())
-            && seen.position > start.max(machine.durable_state().known_lost())
-        {
+        let own = positions.find(|seen| seen.lineage == machine.lineage());
+        let (Some((start, last)), Some(seen)) = (self.appended, own) else {
+            return;
+        };
+        let known_lost = machine.durable_state().known_lost();
+        if is_first && seen.position > start.max(known_lost) {
             seen.position = seen.position.saturating_add(last - start);
+        }
+        // The record of that commit was somewhere beyond the log's end.
+        if self.unexplained.contains(&hello.name) {
+            seen.position = seen.position.max(last.max(known_lost).saturating_add(1));
         }
     }
 }

@@ -103,6 +103,8 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ("/covenant.v1.ClusterService/CopyReplica", &[Role::Coordinator]),
     ("/covenant.v1.StandbyService/ListLackedDatabases", MONITOR),
     ("/covenant.v1.StandbyService/ForceHandOver", ORDER),
+    ("/covenant.v1.LogService/AcceptLog", ORDER),
+    ("/covenant.v1.LogService/ExplainProofs", JOIN),
     ("/covenant.v1.BackupService/Backup", ORDER),
     ("/covenant.v1.ParticipantAdminService/ListBranches", VIEW),
     ("/covenant.v1.ParticipantAdminService/ResolveBranch", ORDER),

@@ -26,6 +26,7 @@ const CRATES: &str = "
     fault:
     net: fault
     outbound: net
+    postgres-login: net
     pki: net
     monitor: histogram net
     backup: journal proto
@@ -35,12 +36,12 @@ const CRATES: &str = "
     losses: agent codec proto rules
     waits: proto
     codec: proto rules
-    cluster: journal net proto
+    cluster: journal net postgres-login proto
     http: codec net proto saga
     coordinator: agent cluster http net backup codec fault journal losses monitor outbound proto rules saga trace waits
     participant: net codec fault monitor proto rules trace waits
     ledger: codec fault journal participant proto rules
-    postgres: net codec fault participant rules
+    postgres: codec fault participant postgres-login rules
     postgres-ledger: ledger participant postgres rules
     database: agent client codec losses net participant postgres proto rules
     postgres-server:

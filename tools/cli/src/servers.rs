@@ -105,7 +105,7 @@ pub(crate) fn cluster_failure(error: &covenant_cluster::Error) -> Failure {
     let exit = match error {
         Error::Replica(error) => return journal_failure(error),
         Error::Settings(_) => Exit::Usage,
-        Error::Unavailable(_) => Exit::NeverSent,
+        Error::Unavailable(_) | Error::Database(_) => Exit::NeverSent,
         _ => Exit::WrongState,
     };
     Failure::new(exit, error.code(), error.to_string())

@@ -1,7 +1,10 @@
 //! Calls etcd: picks a member, signs in, and also asks another if one is slow. So requests must be safe to repeat.
 
+mod requests;
+pub(crate) mod wire;
+
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
 use covenant_net::{Credentials, Dialer, Files, Secret};
@@ -10,14 +13,14 @@ use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::uri::PathAndQuery;
 use prost::Message;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::Handle;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 use crate::settings::given;
-use crate::wire::{Compaction, LoggedIn, Login, Size, Transacted, Transaction};
 use crate::{Error, Settings, lock};
+use wire::{Compaction, LoggedIn, Login, Size};
 
 /// After this long without an answer, the next member is asked too. A request that etcd lost in an election hangs for seconds.
 const HEDGE_AFTER: Duration = Duration::from_millis(300);
@@ -35,17 +38,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// Parts of etcd's error messages for a request above its limits.
 const TOO_LARGE: [&str; 3] = ["request is too large", "larger than max", "too many operations"];
 
-/// A separate thread for etcd: the journal's thread blocks on it, and a busy server must not delay heartbeats.
-static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
-    Builder::new_multi_thread()
-        .worker_threads(1)
-        .thread_name("etcd")
-        .enable_all()
-        .build()
-});
-
 pub(crate) struct Etcd {
-    pub(crate) runtime: &'static Handle,
+    prefix: String,
     members: Vec<Server>,
     /// The member that answered last.
     preferred: AtomicUsize,
@@ -79,10 +73,9 @@ pub(crate) fn channel(uri: http::Uri, dialer: Dialer) -> Channel {
 }
 
 impl Etcd {
-    pub(crate) fn new(settings: &Settings, uris: Vec<http::Uri>) -> Result<Self, Error> {
-        let runtime = RUNTIME
-            .as_ref()
-            .map_err(|error| Error::Settings(format!("no thread for etcd: {error}")))?;
+    pub(crate) fn new(settings: &Settings, runtime: &Handle) -> Result<Self, Error> {
+        let form = "give the log as postgres://USER@HOST/DATABASE or etcd://HOST:PORT,HOST:PORT/PREFIX";
+        let (uris, prefix) = settings.place().ok_or_else(|| Error::Settings(form.to_owned()))?;
         let _entered = runtime.enter();
         let unusable = |why| Error::Settings(format!("etcd.tls_dir: {why}"));
         let credentials = Credentials::load(&given(&settings.tls_dir).map(Files::in_dir).unwrap_or_default())
@@ -110,16 +103,11 @@ impl Etcd {
         };
         let members = uris.into_iter().map(member).collect::<Result<_, Error>>()?;
         Ok(Self {
-            runtime: runtime.handle(),
+            prefix,
             members,
             preferred: AtomicUsize::new(0),
             login,
         })
-    }
-
-    /// Runs a transaction, with linearizable reads. etcd may run it more than once, even after this has returned.
-    pub(crate) async fn transact(&self, transaction: &Transaction) -> Result<Transacted, Error> {
-        self.call("/etcdserverpb.KV/Txn", transaction).await
     }
 
     pub(crate) async fn compact(&self, revision: i64) -> Result<(), Error> {

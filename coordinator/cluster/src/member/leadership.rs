@@ -1,4 +1,4 @@
-//! Writes the journal's batches to etcd while this member owns the log, and detects when that ownership ends.
+//! Writes the journal's batches to the store while this member owns the log, and detects when that ownership ends.
 //!
 //! The leadership is a part of its member, and each gives access to the other: [`Member::tenure`] and [`Tenure::member`].
 
@@ -13,8 +13,8 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::{LEAVE_TIMEOUT, Member, Task};
-use crate::log::{Mark, Owner, State};
-use crate::replica::{stored, without_position};
+use crate::log::{Mark, Owner, State, Unchecked};
+use crate::replica::{audit_once, stored, without_position};
 use crate::{Error, lock};
 
 /// Above this size, changes are committed without waiting for `sync`. etcd accepts 1.5 MiB; a round adds far less.
@@ -27,7 +27,7 @@ const TOO_FEW_COPIES: &str = "etcd holds eight times etcd.keep_bytes of the log,
 
 /// One period of owning the log. Once it has ended, it never resumes.
 ///
-/// As an `Image`, it shows a change only after `sync`: the replica must not get what etcd may never commit.
+/// As an `Image`, it shows a change only after `sync`: the replica must not get what the store may never commit.
 pub struct Tenure {
     pub(crate) member: Arc<Member>,
     pub(crate) owner: Owner,
@@ -35,6 +35,7 @@ pub struct Tenure {
     until: Mutex<Instant>,
     is_over: watch::Sender<bool>,
     pub(crate) is_full: AtomicBool,
+    unchecked: Mutex<Option<Unchecked>>,
     format: AtomicU32,
     pending: Mutex<Pending>,
     reads_begun: AtomicU64,
@@ -49,7 +50,13 @@ struct Pending {
 }
 
 impl Tenure {
-    pub(crate) fn begin(member: &Arc<Member>, owner: Owner, end: Mark, sent: Instant) -> Arc<Self> {
+    pub(crate) fn begin(
+        member: &Arc<Member>,
+        owner: Owner,
+        end: Mark,
+        sent: Instant,
+        unchecked: Option<Unchecked>,
+    ) -> Arc<Self> {
         let leadership = Arc::new_cyclic(|this| Self {
             member: Arc::clone(member),
             owner,
@@ -57,6 +64,7 @@ impl Tenure {
             until: Mutex::new(sent),
             is_over: watch::Sender::new(false),
             is_full: AtomicBool::new(false),
+            unchecked: unchecked.into(),
             format: member.replica.image.format().into(),
             pending: Mutex::new(Pending {
                 after: end,
@@ -78,12 +86,12 @@ impl Tenure {
     /// Whether the leadership is still valid, by this process's clock.
     pub fn lasts(&self) -> bool {
         if Instant::now() >= *lock(&self.until) {
-            self.end("etcd did not confirm its ownership within the lease");
+            self.end("the store did not confirm its ownership within the lease");
         }
         !*self.is_over.borrow()
     }
 
-    /// H6: whether the leadership was valid at some moment after this call began. It asks etcd, and relies on no clock.
+    /// H6: whether the leadership was valid at some moment after this call began. It asks the store, and relies on no clock.
     ///
     /// Calls that arrive during one read share the next, so that they cannot crowd out the heartbeats.
     pub async fn confirm(&self) -> bool {
@@ -91,7 +99,7 @@ impl Tenure {
         let mut confirmed = self.read_confirmed.lock().await;
         if *confirmed <= begun_before {
             let number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
-            if self.insist(|| self.member.log.state()).await.is_none() {
+            if self.insist(|| self.member.log.confirmed_state()).await.is_none() {
                 return false;
             }
             *confirmed = number;
@@ -122,7 +130,10 @@ impl Tenure {
     pub fn why_full(&self) -> Option<String> {
         self.is_full().then(|| {
             let space = self.member.space();
-            if lock(&self.member.view).kept_bytes() > self.member.settings.max_kept_bytes()
+            if self
+                .member
+                .settings
+                .keeps_too_much(lock(&self.member.view).kept_bytes())
                 && !space.is_full()
             {
                 return TOO_FEW_COPIES.to_owned();
@@ -130,6 +141,41 @@ impl Tenure {
             let gone = || "etcd was full a moment ago; try again".to_owned();
             space.size_problem().map_or_else(gone, |(_, why)| why)
         })
+    }
+
+    /// H13: whether no running process vouches for the log's end, so that the databases must be asked about it.
+    pub fn is_unchecked(&self) -> bool {
+        lock(&self.unchecked).is_some()
+    }
+
+    /// H14: whether the log's end is known to be lost.
+    pub fn has_lost_its_end(&self) -> bool {
+        lock(&self.unchecked).as_ref().is_some_and(|one| one.has_lost)
+    }
+
+    /// Ends both of these, also for the successors. Until the store has it, they would only check again.
+    pub fn mark_checked(self: &Arc<Self>) {
+        if lock(&self.unchecked).take().is_some() {
+            let this = Arc::clone(self);
+            let store = async move {
+                this.insist(|| this.member.log.set_unchecked(&this.owner, None))
+                    .await
+            };
+            self.member.log.runtime.spawn(store);
+        }
+    }
+
+    /// Moves an operator's acceptance from the store to the audit log, before anything is decided. Blocks.
+    pub(crate) fn audit_acceptance(&self) -> Result<(), Error> {
+        let Some(mut rest) = lock(&self.unchecked).clone() else {
+            return Ok(());
+        };
+        if let Some(entry) = rest.audit.take() {
+            audit_once(self, &entry, &entry)?;
+            self.member
+                .wait(self.insist(|| self.member.log.set_unchecked(&self.owner, Some(&rest))));
+        }
+        Ok(())
     }
 
     /// Releases the log, so that no standby waits for the lease. `successor` is an address, or empty for any member.
@@ -143,7 +189,7 @@ impl Tenure {
             match tokio::time::timeout(LEAVE_TIMEOUT, self.member.log.renew(&self.owner, &released)).await {
                 Ok(Ok(_)) => tracing::info!(successor, "this coordinator has released the log"),
                 _ => tracing::warn!(
-                    "etcd did not confirm the release; a standby may have to wait for the lease"
+                    "the store did not confirm the release; a standby may have to wait for the lease"
                 ),
             }
         }
@@ -162,7 +208,7 @@ impl Tenure {
         }
     }
 
-    /// H4: repeats a transaction until etcd answers. `None` if the leadership has ended; a write may then still happen.
+    /// H4: repeats a transaction until the store answers. `None` if the leadership has ended; a write may then still happen.
     pub(crate) async fn insist<F: Future<Output = Result<State, Error>>>(
         &self,
         transaction: impl Fn() -> F,
@@ -193,16 +239,23 @@ impl Tenure {
             () = self.over() => return None,
             state = answered => state,
         };
-        if !state.is_owned_by(&self.owner) {
+        if state.change().is_some() {
+            self.end("the log's database has failed over, or was restored");
+        } else if !state.is_owned_by(&self.owner) {
             self.end("another coordinator has taken over, or the log was closed");
         } else if state.end() < known {
-            self.end("etcd has lost data that it had committed");
+            self.end("the store has lost data that it had committed");
         }
         self.lasts().then_some(state)
     }
 
     fn commit(&self, pending: &mut Pending) -> Result<(), ImageError> {
-        let over = || ImageError::new("writing to etcd", "this coordinator no longer owns the log");
+        let over = || {
+            ImageError::new(
+                "writing the shared log",
+                "this coordinator no longer owns the log",
+            )
+        };
         let this = self.this.upgrade().filter(|this| this.lasts()).ok_or_else(over)?;
         let replica = &self.member.replica;
         if pending.changes.is_empty() && self.format() <= replica.image.format() {
@@ -219,8 +272,8 @@ impl Tenure {
             this.insist(|| this.member.log.append(&this.owner, marks, batch.clone()))
                 .await
         };
-        let appended = self.member.log.etcd.runtime.spawn(append);
-        // Force the previous batch to disk while etcd commits this one.
+        let appended = self.member.log.runtime.spawn(append);
+        // Force the previous batch to disk while the store commits this one.
         replica.force().map_err(on_disk)?;
         let state = self.member.wait(appended).ok().flatten();
         if state.and_then(|state| state.head) != Some(marks[1]) {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use covenant_net::Credentials;
 use covenant_proto::v1::{ClusterMember, ClusterView, LackedDatabase, MemberRole};
 
+use crate::accidents::Witness;
 use crate::log::{Log, Owner, Presence};
 use crate::settings::given;
 use crate::space::Space;
@@ -18,7 +19,7 @@ use crate::view::View;
 use crate::{Databases, Error, Replica, Settings, lock};
 pub use leadership::Tenure;
 
-/// How long a member that stops waits for etcd.
+/// How long a member that stops waits for the store.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A member's name, address and credentials.
@@ -39,6 +40,7 @@ pub(crate) enum Task {
     Announce,
     CheckAddress,
     Space,
+    Fold,
 }
 
 /// One coordinator of a cluster.
@@ -52,15 +54,18 @@ pub struct Member {
     pub(crate) view: Mutex<View>,
     pub(crate) presence: Mutex<Presence>,
     pub(crate) space: Mutex<Space>,
+    /// The code and message of each problem with the store that needs an operator.
+    pub(crate) store_problems: Mutex<Vec<(&'static str, String)>>,
+    pub(crate) witness: Mutex<Witness>,
     /// Wakes the task that announces it.
     pub(crate) changed: tokio::sync::Notify,
     /// Its latest attempt to take the log: the token, and the leadership if it succeeded.
     pub(crate) attempt: Mutex<(Option<u64>, Weak<Tenure>)>,
     problems: Mutex<BTreeMap<Task, (&'static str, String)>>,
     pub(crate) has_left: AtomicBool,
-    /// It began without a replica and has not reached the log's end, so it cannot prove that etcd has lost data.
+    /// It began without a replica and has not reached the log's end, so it cannot prove that the store has lost data.
     pub(crate) is_new: AtomicBool,
-    /// Whether etcd is known to accept the largest transaction.
+    /// Whether the store's settings have been checked.
     pub(crate) limits_fit: AtomicBool,
 }
 
@@ -92,6 +97,8 @@ impl Member {
             view: Mutex::default(),
             presence: presence.into(),
             space: Mutex::default(),
+            store_problems: Mutex::default(),
+            witness: Mutex::default(),
             changed: tokio::sync::Notify::new(),
             attempt: Mutex::default(),
             problems: Mutex::default(),
@@ -109,7 +116,8 @@ impl Member {
     /// The address of the owner, if that is another member.
     pub fn other_owner(&self) -> Option<String> {
         let view = lock(&self.view);
-        let named = || view.state.owner.as_ref()?.released_to.clone();
+        let is_here = view.state.change().is_none();
+        let named = || view.state.owner.as_ref().filter(|_| is_here)?.released_to.clone();
         let owner = view.owner().map(|owner| owner.address.clone()).or_else(named);
         owner.filter(|address| *address != self.address && !address.is_empty())
     }
@@ -118,7 +126,7 @@ impl Member {
     pub fn cluster(&self) -> ClusterView {
         let (space, view) = (self.space(), lock(&self.view));
         ClusterView {
-            log: self.settings.url.clone(),
+            log: self.log.url.clone(),
             term: view.state.owner.as_ref().map_or(0, |owner| owner.term),
             members: view.members.values().map(|seen| view.show(seen)).collect(),
             kept_bytes: view.kept_bytes(),
@@ -138,9 +146,24 @@ impl Member {
         *lock(&self.space)
     }
 
-    /// The code and message of each problem with etcd's size or its compaction.
+    /// The code and message of each problem with the store, such as its size.
     pub fn etcd_problems(&self) -> Vec<(&'static str, String)> {
-        self.space().problems()
+        lock(&self.store_problems).clone()
+    }
+
+    /// Whether the log is in PostgreSQL.
+    pub fn is_on_postgres(&self) -> bool {
+        self.settings.is_postgres()
+    }
+
+    /// The databases whose agents this member runs.
+    pub fn database_names(&self) -> Vec<String> {
+        lock(&self.presence)
+            .databases
+            .iter()
+            .flat_map(Databases::keys)
+            .cloned()
+            .collect()
     }
 
     /// The other members that can take over: first those that lack the fewest databases, and then the least behind.
@@ -256,7 +279,7 @@ impl Member {
         }
     }
 
-    /// Ends [`Member::stand_by`], and removes this member from the list on etcd.
+    /// Ends [`Member::stand_by`], and removes this member from the store's list.
     pub async fn leave(&self) {
         self.has_left.store(true, Ordering::Release);
         // If this fails, the other members show this one as disconnected.

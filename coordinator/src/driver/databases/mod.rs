@@ -1,5 +1,6 @@
 //! Answers the agents of databases from the machine and the archive, and acts on their reports.
 
+mod cold_start;
 pub(super) mod holds;
 mod leftovers;
 mod lock_waits;

@@ -64,10 +64,12 @@ impl Driver {
 
     /// Aborts a branch's transaction if it is undecided, or fences its id (A9). Where that is not allowed, it only looks the id up.
     pub(crate) fn sweep(&mut self, name: &Name, branch: &BranchId) -> Result<Pending<Reported>, Status> {
-        if !may_fence(&self.machine, self.clock.now(), name, branch) {
+        let id = &branch.transaction_id;
+        if !may_fence(&self.machine, self.clock.now(), name, branch)
+            || self.check_may_abort(id, Some(branch.created)).is_err()
+        {
             return Ok(self.look_up(branch));
         }
-        let id = &branch.transaction_id;
         let is_aborting =
             |driver: &Self| driver.machine.find_view(id).and_then(|view| view.state) == Some(State::Aborting);
         let was_aborting = is_aborting(self);

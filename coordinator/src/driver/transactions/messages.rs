@@ -132,6 +132,7 @@ impl Driver {
             tracing::info!(participant = %session.name, session = id, held_back, "joined");
         }
         self.databases.losses.lost_tail.note_welcome(&session.name);
+        self.databases.asked.note_welcome(&session.name);
         self.operators.tally.failures.note_session(&session.name);
         session.send_queue.welcome(frame::welcome(&frame::Welcome {
             version: session.version,

@@ -61,6 +61,7 @@ impl Driver {
         let id = &execute.transaction_id;
         self.feed.undecided.admit(events)?;
         self.check_takes_work()?;
+        self.check_may_run(execute)?;
         self.lifecycle
             .crash
             .at(CrashPoint::CExecuteReceived, Some(id.as_str()));
@@ -120,6 +121,7 @@ impl Driver {
         created: Option<UnixMillis>,
         by: AbortReason,
     ) -> Result<Pending<Reported>, Status> {
+        self.check_may_abort(&id, created)?;
         self.detach_gone_callers(&id);
         let (sender, pending) = Pending::new();
         let event = Event::Abort {

@@ -4,7 +4,7 @@
 //! queue.
 
 use covenant_agent::attestation::ROLE_HEADER;
-use covenant_agent::xa::{AWAITED_HEADER, Tag, XaId};
+use covenant_agent::xa::{AWAITED_HEADER, Tag, UNCHECKED_HEADER, XaId};
 use covenant_agent::{Undecided, Verdict};
 use covenant_codec::ids;
 use covenant_net::{Peer, Role};
@@ -51,7 +51,7 @@ impl AgentApi {
 }
 
 /// The database that a call is made for. Only its agent may make it.
-pub(super) fn agent(peer: &Peer, database: &str) -> Result<Name, Status> {
+pub(in crate::grpc) fn agent(peer: &Peer, database: &str) -> Result<Name, Status> {
     let name = convert::name("database", database)?;
     peer.require_name(Role::Participant, name.as_str())?;
     Ok(name)
@@ -74,6 +74,10 @@ impl AgentService for AgentApi {
                 .losses
                 .lost_tail
                 .note_agent(&driver.machine, &name);
+            let is_unchecked = driver.is_unchecked();
+            if is_unchecked {
+                driver.expect_proofs(&name);
+            }
             let (machine, sessions) = (&driver.machine, &driver.sessions.open);
             let former = machine.durable_state().former.iter();
             let joined = driver.is_connected(&name) || sessions.values().any(|session| session.name == name);
@@ -90,10 +94,13 @@ impl AgentService for AgentApi {
                     unix_millis,
                 ))),
             };
-            Ok((log, awaited))
+            Ok((log, awaited, is_unchecked))
         };
-        let (log, awaited) = self.handle.call(describe).await?;
+        let (log, awaited, is_unchecked) = self.handle.call(describe).await?;
         let mut response = Response::new(log);
+        if is_unchecked {
+            response.metadata_mut().insert(UNCHECKED_HEADER, 1.into());
+        }
         if let Some(tags) = awaited.parse().ok().filter(|_| !awaited.is_empty()) {
             response.metadata_mut().insert(AWAITED_HEADER, tags);
         }

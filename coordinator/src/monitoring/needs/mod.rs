@@ -62,6 +62,9 @@ const CODES: &[&str] = &[
     "ETCD_FULL",
     "ETCD_FILLING",
     "ETCD_NOT_COMPACTED",
+    "LOG_NOT_VACUUMED",
+    "LOG_UNSAFE",
+    "FENCES_WAIT",
 ];
 
 pub(crate) struct Need {
@@ -169,6 +172,9 @@ impl Needs {
             let detail = "the end of the log was lost: no new transaction is run, and no transaction is \
                  presumed aborted";
             add("SUSPECT", detail);
+        }
+        if let Some(detail) = driver.why_fences_wait() {
+            add("FENCES_WAIT", &detail);
         }
         if let Err(detail) = runs_new_ids(&driver.machine) {
             add("SUSPECT_CLEARED", &detail);

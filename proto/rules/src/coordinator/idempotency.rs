@@ -244,6 +244,12 @@ impl Coordinator {
         }
     }
 
+    /// The latest `created` that an earlier start may have accepted (R5).
+    #[must_use]
+    pub fn latest_of_earlier(&self) -> UnixMillis {
+        self.latest_of_earlier
+    }
+
     /// Until when a new id is UNKNOWN and not run, because SUSPECT was cleared (R3); `None` if it never was.
     #[must_use]
     pub fn new_ids_unknown_until(&self) -> Option<UnixMillis> {

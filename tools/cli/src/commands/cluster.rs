@@ -1,4 +1,4 @@
-//! `covenant cluster` lists the coordinators that share a log on etcd, and hands the log from one to another.
+//! `covenant cluster` lists the coordinators that share a log, and hands the log from one to another.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ use crate::admin::{AdminCommandArgs, COMMAND_TIMEOUT, answered, with_next_step};
 use crate::args::{EndpointArgs, READ_TIMEOUT};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, Table, say};
-use crate::view::status::{ETCD, MEMBERS, cluster};
+use crate::view::status::{MEMBERS, cluster, store};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
@@ -28,7 +28,7 @@ pub(crate) enum Verb {
   0   there is an owner
   1   there is none
   4   the server was not reached
-  6   the log is not on etcd")]
+  6   the log is in a directory")]
     List {
         #[command(flatten)]
         endpoint: EndpointArgs,
@@ -82,7 +82,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
         let mut tables = vec![
             Table::of(MEMBERS, shown.list("members"), wide),
             Table::of(&summary, [&shown], wide),
-            Table::of(ETCD, [&shown], wide),
+            Table::of(store(&seen), [&shown], wide),
         ];
         tables.extend((!is_whole).then(|| Table::of(&lacks, shown.list("lacked_databases"), wide)));
         tables
@@ -149,18 +149,25 @@ async fn send(
     }
 }
 
+/// The term for which an admin command is meant.
+pub(super) async fn term(link: &Link, args: &AdminCommandArgs) -> Result<u64, Failure> {
+    let Some(etag) = &args.admin.confirm.etag else {
+        return Ok(view(link).await?.term);
+    };
+    let look = format!("covenant cluster list{}", args.endpoint.to_option());
+    let wrong = |_| {
+        Failure::usage(
+            "INVALID_ARGUMENT",
+            format!("--etag is {etag:?}; give the TERM of `{look}`"),
+        )
+    };
+    etag.parse().map_err(wrong)
+}
+
 async fn hand_over(to: Option<String>, force: bool, args: &AdminCommandArgs) -> Result<Exit, Failure> {
     let (link, confirm) = (args.endpoint.client()?.link().clone(), &args.admin.confirm);
     let look = format!("covenant cluster list{}", args.endpoint.to_option());
-    let term = match &confirm.etag {
-        Some(etag) => etag.parse().map_err(|_| {
-            Failure::usage(
-                "INVALID_ARGUMENT",
-                format!("--etag is {etag:?}; give the TERM of `{look}`"),
-            )
-        })?,
-        None => view(&link).await?.term,
-    };
+    let term = term(&link, args).await?;
     let call = |to: String, validate_only| {
         let request = HandOverRequest {
             actor: confirm.actor(),

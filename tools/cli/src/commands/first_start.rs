@@ -1,6 +1,6 @@
 //! Tells a first start from a lost log, for `init = "once"`.
 //!
-//! An empty directory and an empty etcd look the same in both cases. But a database remembers every log that it has worked
+//! An empty directory and an empty store look the same in both cases. But a database remembers every log that it has worked
 //! with, so a new log is created only if all databases answer that they remember none.
 
 use std::time::Duration;
@@ -29,8 +29,7 @@ pub(super) async fn prepare(settings: &Settings) -> Result<JoinSet<()>, Failure>
         return Ok(JoinSet::new());
     }
     let probe = Probe::new(&config.etcd).map_err(|error| cluster_failure(&error))?;
-    let (url, process) = (config.etcd.url.clone(), process.clone());
-    Ok(JoinSet::from_iter([create_on_etcd(probe, url, process)]))
+    Ok(JoinSet::from_iter([create_in_store(probe, process.clone())]))
 }
 
 /// Fails if the directory has no store, and must not get one.
@@ -45,7 +44,7 @@ pub(super) async fn check_directory(settings: &Settings) -> Result<(), Failure> 
 }
 
 /// Fails unless a log may be created at this URL.
-pub(super) async fn check_etcd(url: &str, process: &Process) -> Result<(), Failure> {
+pub(super) async fn check_store(url: &str, process: &Process) -> Result<(), Failure> {
     check_unused(process, "NO_LOG", &format!("{url} has no log")).await
 }
 
@@ -83,14 +82,14 @@ async fn check_unused(process: &Process, code: &str, lack: &str) -> Result<(), F
     unanswered
 }
 
-async fn create_on_etcd(probe: Probe, url: String, process: Process) {
+async fn create_in_store(probe: Probe, process: Process) {
     let mut logged = String::new();
-    // The coordinator itself reports what is wrong with etcd.
+    // The coordinator itself reports what is wrong with the store.
     let lacks_log = async || probe.has_log().await.ok().map(|has| !has);
     loop {
         match lacks_log().await {
             Some(false) => return,
-            Some(true) => match check_etcd(&url, &process).await {
+            Some(true) => match check_store(probe.url(), &process).await {
                 Ok(()) if probe.create_log().await.is_ok() => return,
                 // Another member may have created the log and joined the databases meanwhile.
                 Err(failure) if failure.message != logged && lacks_log().await == Some(true) => {

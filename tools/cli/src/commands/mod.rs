@@ -117,7 +117,7 @@ pub(crate) enum Command {
     Reconcile(reconcile::Args),
     /// Book one correction at one ledger, as `reconcile` proposes it.
     Correct(correct::Args),
-    /// Read or verify the log of a stopped server, or move a log to etcd and back.
+    /// Read or verify the log of a stopped server, move a log, or go on after its database failed over.
     #[command(subcommand, arg_required_else_help = true)]
     Log(log::Verb),
     Backup(backup::Args),
@@ -130,7 +130,7 @@ pub(crate) enum Command {
     /// Drain a coordinator, or let it resume after the end of its log was lost.
     #[command(subcommand, arg_required_else_help = true)]
     Coordinator(coordinator::Verb),
-    /// List the coordinators that share a log on etcd, or hand the log to a standby.
+    /// List the coordinators that share a log, or hand the log to a standby.
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(cluster::Verb),
     /// Show the accounts of a ledger.

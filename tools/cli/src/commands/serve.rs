@@ -78,8 +78,8 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     // An agent opens its next connection only after the last one has failed.
     let (connect, connections) =
         mpsc::channel(process.databases.len() + settings.config.sessions.max_participants);
-    let is_on_etcd = settings.config.etcd.is_on();
-    let agents = Running::new(Route::Local(connect), process.agents.clone(), is_on_etcd);
+    let is_shared = settings.config.etcd.is_on();
+    let agents = Running::new(Route::Local(connect), process.agents.clone(), is_shared);
     let databases = agents.plan(process.databases.clone())?;
     let _creating = first_start::prepare(&settings).await?;
     let (mut config, mut setup) = (settings.config.clone(), Setup::default());
@@ -132,7 +132,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let server = async {
         let left = serve_with(config, listeners, setup, ready, stopped).await;
         servers::check_finished(
-            &left.map_err(|error| failure(&error, &data_dir, is_on_etcd))?,
+            &left.map_err(|error| failure(&error, &data_dir, is_shared))?,
             drain,
         )
     };
@@ -224,19 +224,19 @@ fn wrong_kind(error: &Error, data_dir: &Path) -> Option<String> {
     match (error, error.of_cluster()) {
         (_, Some(covenant_cluster::Error::Replica(OtherRole { found, .. }))) if found == "coordinator" => {
             Some(format!(
-                "{path} has a log of its own. Move it first with `covenant log copy --from {path} --to etcd://HOST:PORT/PREFIX`, \
+                "{path} has a log of its own. Move it first with `covenant log copy --from {path} --to URL`, \
              or start without --log"
             ))
         }
         (Error::Journal(OtherRole { .. }), _) if covenant_cluster::is_replica(data_dir) => Some(format!(
-            "{path} is a replica of a log on etcd, and may lack decisions. Give --log, or leave etcd with `covenant log copy \
-             --from etcd://HOST:PORT/PREFIX --to {path}`. If etcd is lost: docs/operating/runbook.md, LOG_CLOSED"
+            "{path} is a replica of a shared log, and may lack decisions. Give --log, or move the log out with `covenant log copy \
+             --from URL --to {path}`. If its store is lost: docs/operating/runbook.md, LOG_CLOSED"
         )),
         _ => None,
     }
 }
 
-pub(super) fn failure(error: &Error, data_dir: &Path, is_on_etcd: bool) -> Failure {
+pub(super) fn failure(error: &Error, data_dir: &Path, is_shared: bool) -> Failure {
     if let Some(why) = wrong_kind(error, data_dir) {
         return Failure::usage("DATA_DIRECTORY", why);
     }
@@ -246,7 +246,7 @@ pub(super) fn failure(error: &Error, data_dir: &Path, is_on_etcd: bool) -> Failu
         }
         _ => false,
     };
-    if is_corrupt && is_on_etcd {
+    if is_corrupt && is_shared {
         let error = error
             .to_string()
             .replace("keep the directory, copy it, and restore from a backup", "");

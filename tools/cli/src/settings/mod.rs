@@ -40,9 +40,9 @@ pub(crate) struct ConfigArgs {
     /// Default: covenant-data in the current directory, where a new store also needs `serve --init`.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Keep the log on etcd, as etcd://HOST:PORT,HOST:PORT/PREFIX. --data-dir then holds this coordinator's replica.
-    /// If several coordinators share a log, one owns it and the others are standbys. The configuration key is
-    /// etcd.url.
+    /// Keep the log in postgres://USER@HOST/DATABASE, or on etcd://HOST:PORT,HOST:PORT/PREFIX. --data-dir then holds
+    /// this coordinator's replica. If several coordinators share a log, one owns it and the others are standbys. The
+    /// configuration key is cluster.url, or etcd.url.
     #[arg(long = "log", value_name = "URL")]
     etcd_url: Option<String>,
     /// With --log: the URL at which others reach this coordinator. Default: the --listen address.
@@ -102,7 +102,7 @@ impl ConfigArgs {
             .inspect(Settings::warn)
     }
 
-    /// The table `[etcd]` of this file and the environment, for the log at `url`.
+    /// The table `[cluster]` of this file and the environment, for the log at `url`.
     pub(crate) fn etcd(config: Option<PathBuf>, url: &str) -> Result<covenant_cluster::Settings, Failure> {
         let args = Self {
             config,
@@ -112,7 +112,14 @@ impl ConfigArgs {
             .override_config(args.file()?, &environment())
             .inspect(Settings::warn)?
             .config;
+        // The file's login is for one kind of store.
+        let file = config.etcd.clone();
         url.clone_into(&mut config.etcd.url);
+        let has_etcd_login = !file.is_on() && config.etcd.misplaced_key().is_some();
+        if has_etcd_login || (file.is_on() && file.is_postgres() != config.etcd.is_postgres()) {
+            config.etcd = covenant_cluster::Settings::default();
+            url.clone_into(&mut config.etcd.url);
+        }
         config.validate().map_err(refused)?;
         Ok(config.etcd)
     }
@@ -321,7 +328,8 @@ impl Settings {
         };
         for (key, value) in leaves(toml::from_str(&text).map_err(invalid)?, "") {
             secrets::hide(value.as_str().unwrap_or_default());
-            self.origins.insert(group(&key).to_owned(), file.clone());
+            self.origins
+                .insert(group(&stored_name(&key)).to_owned(), file.clone());
         }
         // Both halves keep their positions in the text, for the messages.
         let mut halves = [
@@ -348,7 +356,7 @@ impl Settings {
     /// `name` is the variable without its prefix.
     fn read_variable(&mut self, name: &str, text: &str) -> Result<(), Failure> {
         let (key, origin) = (
-            name.to_ascii_lowercase().replace("__", "."),
+            stored_name(&name.to_ascii_lowercase().replace("__", ".")),
             format!("environment {PREFIX}{name}"),
         );
         let keys = self.values()?.into_iter().map(|(key, _)| key);
@@ -373,6 +381,9 @@ impl Settings {
 
     /// Sets a dotted key, parsing `text` as the key's type.
     fn set(&mut self, key: &str, text: &str, origin: String) -> Result<(), Failure> {
+        if key == "etcd.url" {
+            secrets::hide(text);
+        }
         let invalid = |why: &str| refused(format!("{origin} sets {key} to '{text}': {why}"));
         let mut tree = Value::try_from(&self.config).map_err(refused)?;
         match key
@@ -415,6 +426,12 @@ fn mask_if_typed(path: &mut String) {
 fn has_literal_host(text: &str) -> bool {
     let mut words = text.split('{').skip(1).filter_map(|rest| rest.split_once('}'));
     words.any(|(word, _)| word.to_lowercase().contains("host"))
+}
+
+/// The table `[cluster]` is `[etcd]` under a name that also fits PostgreSQL.
+fn stored_name(key: &str) -> String {
+    key.strip_prefix("cluster.")
+        .map_or_else(|| key.to_owned(), |leaf| format!("etcd.{leaf}"))
 }
 
 /// The key under which the origin of this one is kept.

@@ -76,7 +76,17 @@ pub const ETCD: &[Column] = &[
     column("ETCD-QUOTA-BYTES", "quota_bytes").right(),
 ];
 
-/// The coordinators of a log on etcd.
+/// The columns of the size of a cluster's store.
+pub fn store(cluster: &v1::ClusterView) -> &'static [Column] {
+    const POSTGRES: &[Column] = &[column("LOG-TABLES-BYTES", "database_bytes").right()];
+    if cluster.log.starts_with("postgres") {
+        POSTGRES
+    } else {
+        ETCD
+    }
+}
+
+/// The coordinators of a shared log.
 pub fn cluster(one: &v1::ClusterView) -> Object {
     let known = |bytes: u64| (bytes > 0).then_some(bytes);
     let member = |one: &v1::ClusterMember| {
@@ -181,7 +191,7 @@ pub fn with_databases(
     }
     if let Some(found) = &one.cluster {
         tables.push(Table::of(MEMBERS, cluster(found).list("members"), false));
-        tables.push(Table::of(ETCD, [cluster(found)], false));
+        tables.push(Table::of(store(found), [cluster(found)], false));
     }
     if !databases.is_empty() {
         let rows = database::in_order(databases).into_iter().map(database::database);
@@ -229,6 +239,7 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
         ) => {
             format!("covenant cluster list{endpoint}")
         }
+        ("LOG_NOT_VACUUMED" | "LOG_UNSAFE" | "FENCES_WAIT", ..) => format!("covenant explain {}", need.code),
         ("DISK_FULL", ..) => "df".to_owned(),
         ("DATA_DIRECTORY_LOST", ..) => format!("covenant backup --to saved.backup{endpoint}"),
         ("CLIENT_FAILING", ..) => "covenant explain CLIENT_FAILING".to_owned(),

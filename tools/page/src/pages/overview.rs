@@ -115,7 +115,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page> {
         ))
 }
 
-/// The coordinators of a log on etcd.
+/// The coordinators of a shared log.
 fn members(visit: &Visit, status: &GetStatusResponse) -> Vec<Row> {
     let cluster = status.cluster.clone().unwrap_or_default();
     let shown = status::cluster(&cluster);
@@ -141,9 +141,14 @@ fn members(visit: &Visit, status: &GetStatusResponse) -> Vec<Row> {
 
 async fn down(visit: &Visit, failure: &Failure) -> Page {
     let (title, advice, alert) = match &*failure.code {
+        "NOT_OWNER" if failure.message.contains("covenant log accept") => (
+            "The log needs an operator",
+            "Its database has failed over, was restored or is a clone. Nothing is decided until you run the command below.",
+            "CovenantNoOwner",
+        ),
         "NOT_OWNER" => (
             "No coordinator owns the log",
-            "A standby takes over within seconds. If none does, start the members of etcd again.",
+            "A standby takes over within seconds. If none does, check the log's database or etcd.",
             "CovenantNoOwner",
         ),
         _ if failure.exit == Exit::Unknown => (

@@ -16,7 +16,7 @@ use crate::output::{Output, Table, say};
 use crate::servers::cluster_failure;
 use crate::settings::{Address, ConfigArgs, Settings, refused};
 
-/// Try the databases, etcd, the certificates and the disk that `covenant serve` would use.
+/// Try the databases, the shared log, the certificates and the disk that `covenant serve` would use.
 #[derive(clap::Args)]
 #[command(after_help = "\
 Run it on the coordinator's machine, with the flags and variables of `covenant serve`. It changes nothing, so the
@@ -51,7 +51,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     crate::logging::filter(&settings.process.log_level)?;
     let each = settings.process.databases.iter();
     let each = each.map(async |(name, address)| (format!("database {name}"), database(name, address).await));
-    let (disk, etcd, databases) = tokio::join!(disk(&settings), etcd(&settings), join_all(each));
+    let (disk, store, databases) = tokio::join!(disk(&settings), store(&settings), join_all(each));
     let services = settings.process.http_services().map(|path| {
         let read = crate::http_services::read(Some(path));
         read.map(|_| (format!("{} can be used", path.display()), Vec::new()))
@@ -60,7 +60,14 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         ("addresses", Some(addresses(&settings))),
         ("certificates", Some(certificates(&settings.config))),
         ("disk", Some(disk)),
-        ("etcd", etcd),
+        (
+            if settings.config.etcd.is_postgres() {
+                "log"
+            } else {
+                "etcd"
+            },
+            store,
+        ),
         ("HTTP services", services),
     ];
     let own = own
@@ -155,14 +162,14 @@ fn certificates(config: &Config) -> Checked {
 }
 
 async fn disk(settings: &Settings) -> Checked {
-    let (path, is_on_etcd) = (&settings.config.data_dir, settings.config.etcd.is_on());
-    covenant_journal::check_directory(path, if is_on_etcd { REPLICA_ROLE } else { "coordinator" }).map_err(
+    let (path, is_shared) = (&settings.config.data_dir, settings.config.etcd.is_on());
+    covenant_journal::check_directory(path, if is_shared { REPLICA_ROLE } else { "coordinator" }).map_err(
         |error| {
-            let error = match is_on_etcd {
+            let error = match is_shared {
                 true => covenant_cluster::Error::Replica(error).into(),
                 false => Error::Journal(error),
             };
-            serve::failure(&error, path, is_on_etcd)
+            serve::failure(&error, path, is_shared)
         },
     )?;
     first_start::check_directory(settings).await?;
@@ -181,12 +188,12 @@ async fn disk(settings: &Settings) -> Checked {
     Ok((format!("{shown} {state}"), Vec::new()))
 }
 
-async fn etcd(settings: &Settings) -> Option<Checked> {
+async fn store(settings: &Settings) -> Option<Checked> {
     let (etcd, process) = (&settings.config.etcd, &settings.process);
     let check = async {
         let probe = Probe::new(etcd).map_err(|error| cluster_failure(&error))?;
         let has_log = probe.has_log().await.map_err(|error| cluster_failure(&error))?;
-        let (url, mut warnings) = (&etcd.url, probe.warnings().await);
+        let (url, mut warnings) = (probe.url(), probe.warnings().await);
         let is_local = |member: &str| ["localhost", "127.0.0.1", "[::1]"].contains(&member);
         let members = etcd.place().unwrap_or_default().0;
         if members
@@ -197,11 +204,11 @@ async fn etcd(settings: &Settings) -> Option<Checked> {
         }
         match process.init {
             _ if has_log => return Ok((format!("{url} has a log"), warnings)),
-            Init::Once => first_start::check_etcd(url, process).await?,
+            Init::Once => first_start::check_store(url, process).await?,
             Init::Always => {}
             Init::Auto | Init::Never if etcd.create => {}
             Init::Auto | Init::Never => {
-                let way = "For a new cluster, set init = \"once\" or give --init; otherwise correct etcd.url";
+                let way = "For a new cluster, set init = \"once\" or give --init; otherwise correct its URL";
                 return Err(refused(format!("{url} has no log. {way}")));
             }
         }

@@ -1,9 +1,10 @@
-//! `covenant log copy` moves a coordinator's log to etcd or back, or writes it to a backup.
+//! `covenant log copy` moves a coordinator's log between a directory, PostgreSQL and etcd, or writes it to a backup.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use covenant_cluster::{Copier, Error};
+use covenant_kit::secrets;
 use covenant_kit::table::column;
 use serde_json::json;
 
@@ -17,17 +18,17 @@ use crate::servers::cluster_failure;
 use crate::settings::ConfigArgs;
 use crate::stop::{Stop, unless_stopped};
 
-/// Move a coordinator's log from a directory to etcd or back, or copy it from etcd to a backup.
+/// Move a coordinator's log between a directory, PostgreSQL and etcd, or copy a shared log to a backup.
 #[derive(clap::Args)]
 #[command(after_help = "\
 Stop all coordinators before a move. A move verifies the log, keeps its lineage and unfinished work, and is
 recorded in the audit log. If it is interrupted, run it again. Coordinators can never start on both the old
 and the new log.
 
-When you move a log to etcd, the directory becomes the first replica.
+When you move a log to PostgreSQL or etcd, the directory becomes the first replica.
 
-When you move a log from etcd to a directory, the log on etcd is closed permanently. Give a coordinator's
-replica as --to. A new directory also works if etcd still has the whole log.
+When you move a log out of either, it is closed there permanently. Give a coordinator's replica as --to. A
+new directory also works, unless etcd has only the end of the log.
 
 A copy to a backup changes nothing, and coordinators can keep running.
 
@@ -35,30 +36,34 @@ Exit codes:
   0   done
   1   you did not confirm, or the log is corrupt
   2   --from or --to is wrong
-  4   etcd was not reached
+  4   the store was not reached
   6   the log is in use, is closed, or is a different log
   7   the copy was interrupted
 
 Examples:
-  covenant log copy --from data/c1 --to etcd://a,b,c/bank
+  covenant log copy --from data/c1 --to postgres://covenant@db1/covenant
+  covenant log copy --from etcd://a,b,c/bank --to postgres://covenant@db1/covenant --via data/c1
   covenant log copy --from etcd://a,b,c/bank --to data/c1
   covenant log copy --from etcd://a,b,c/bank --to c1.backup")]
 pub(crate) struct Args {
-    /// A data directory, or etcd://HOST:PORT,HOST:PORT/PREFIX.
+    /// A data directory, postgres://USER@HOST/DATABASE, or etcd://HOST:PORT,HOST:PORT/PREFIX.
     #[arg(long, value_name = "PLACE")]
     from: String,
-    /// The destination. From a directory, give an etcd URL. From etcd, give a directory or a new file whose name ends
-    /// in .backup.
+    /// The destination. From a directory, give a URL. From a URL, give another, a directory, or a new file whose name
+    /// ends in .backup.
     #[arg(long, value_name = "PLACE")]
     to: String,
-    /// The coordinator's configuration file, for the keys etcd.*. Environment variables apply too.
+    /// Between two URLs: a coordinator's data directory, which becomes the first replica of the new log.
+    #[arg(long, value_name = "DIR")]
+    via: Option<String>,
+    /// The coordinator's configuration file, for its table [cluster] or [etcd]. Environment variables apply too.
     #[arg(long, value_name = "FILE", env = "COVENANT_CONFIG")]
     config: Option<PathBuf>,
     /// Where to put temporary copies of the log. Default: the system's temporary directory, or the backup's
     /// directory.
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
-    /// Only check that etcd answers, and say what would happen.
+    /// Only check that the store answers, and say what would happen.
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation.
@@ -70,49 +75,62 @@ pub(crate) struct Args {
     output: Output,
 }
 
-pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
-    let (from, to, is_inward) = (&args.from, &args.to, args.to.contains("://"));
-    let (url, local) = if is_inward { (to, from) } else { (from, to) };
-    if !url.starts_with("etcd://") || local.contains("://") || local.is_empty() {
-        let why = "one of --from and --to must be etcd://HOST:PORT/PREFIX, and the other a path; without etcd, use `covenant move` or `covenant backup`";
-        return Err(Failure::usage("INVALID_ARGUMENT", why));
-    }
+/// One direction of a move.
+struct Leg {
+    copier: Arc<Copier>,
+    is_inward: bool,
+}
+
+pub(super) async fn run(mut args: Args) -> Result<Exit, Failure> {
+    let local = directory(&args)?;
     args.by.check()?;
-    let copier = Copier::new(ConfigArgs::etcd(args.config.clone(), url)?);
-    let copier = Arc::new(copier.map_err(|error| cluster_failure(&error))?);
-    let (serve, is_backup) = (
-        format!("covenant serve {}", option("--data-dir", local)),
-        !is_inward && to.ends_with(".backup"),
-    );
+    let mut legs = Vec::new();
+    for (place, is_inward) in [(&mut args.from, false), (&mut args.to, true)] {
+        if place.contains("://") {
+            secrets::hide(place);
+            let copier = Copier::new(ConfigArgs::etcd(args.config.clone(), place)?);
+            let copier = Arc::new(copier.map_err(|error| cluster_failure(&error))?);
+            // From here on it is only shown and audited, so it must have no password.
+            copier.url().clone_into(place);
+            legs.push(Leg { copier, is_inward });
+        }
+    }
+    let (from, to, is_inward) = (&args.from, &args.to, args.to.contains("://"));
+    let serve = format!("covenant serve {}", option("--data-dir", &local));
+    let is_backup = !is_inward && to.ends_with(".backup");
     if !is_inward && !is_backup {
         check_is_directory(to.as_ref())?;
     }
+    let closed = format!("{from} is closed permanently, and {to} takes its place");
+    let log = option("--log", if to.starts_with("etcd") { to } else { "URL" });
     let (what, next) = match (is_inward, is_backup) {
+        (true, _) if legs.len() > 1 => (closed, Some(format!("{serve} {log}"))),
         (true, _) => (
-            format!("{local} becomes a replica of {url}"),
-            Some(format!("{serve} {}", option("--log", url))),
+            format!("{local} becomes a replica of {to}"),
+            Some(format!("{serve} {log}")),
         ),
-        (_, true) => (format!("{local} becomes a backup of {url}"), None),
-        _ => (
-            format!("{url} is closed permanently, and {local} takes its place"),
-            Some(serve),
-        ),
+        (_, true) => (format!("{local} becomes a backup of {from}"), None),
+        _ => (closed, Some(serve)),
     };
     if !(args.dry_run || args.yes || is_backup || agrees(&what)?) {
         return Ok(Exit::Negative);
     }
-    let owner = step(&copier, Copier::last_owner)
-        .await?
-        .map_err(|error| cluster_failure(&error))?;
+    let mut owner = None;
+    for leg in &legs {
+        owner = step(&leg.copier, Copier::last_owner)
+            .await?
+            .map_err(|error| cluster_failure(&error))?;
+    }
     if args.dry_run {
         say(&format!(
-            "nothing was done, and only the connection to etcd was checked; if the checks of a real \
-             run pass: {what}"
+            "nothing was done, and only the connection was checked; if the checks of a real run pass: {what}"
         ));
     } else if is_backup {
-        return back_up(&args, &copier, owner).await;
+        return back_up(&args, &legs[0].copier, owner).await;
     } else {
-        relocate(&args, &copier, local.into(), is_inward).await?;
+        for leg in remaining(&legs, local.as_ref()).await? {
+            relocate(&args, &leg.copier, local.clone().into(), leg.is_inward).await?;
+        }
         say(&format!("done: {what}"));
     }
     let shown =
@@ -123,7 +141,42 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// A mistyped backup name must not be taken for a directory: a move closes the log on etcd for good.
+/// The one place that is no URL.
+fn directory(args: &Args) -> Result<String, Failure> {
+    let places = [&args.from, &args.to].into_iter().chain(&args.via);
+    let (urls, paths): (Vec<_>, Vec<_>) = places.partition(|place| place.contains("://"));
+    let is_known = |url: &&String| {
+        ["etcd://", "postgres://", "postgresql://"]
+            .iter()
+            .any(|one| url.starts_with(one))
+    };
+    match &paths[..] {
+        [path]
+            if !path.is_empty()
+                && urls.iter().all(is_known)
+                && args.via.as_ref().is_none_or(|via| via == *path) =>
+        {
+            Ok((*path).clone())
+        }
+        _ => Err(Failure::usage(
+            "INVALID_ARGUMENT",
+            "one of --from and --to must be postgres://USER@HOST/DATABASE or etcd://HOST:PORT/PREFIX, and the other a path; \
+             two URLs need --via DIR. Between two directories, use `covenant move` or `covenant backup`",
+        )),
+    }
+}
+
+/// What is left of a move between two stores. It fails before the old log is closed if the new store would refuse it.
+async fn remaining<'a>(legs: &'a [Leg], directory: &Path) -> Result<&'a [Leg], Failure> {
+    let [out, inward] = legs else { return Ok(legs) };
+    let (source, directory) = (Arc::clone(&out.copier), directory.to_owned());
+    let is_out = step(&inward.copier, move |target| {
+        Ok(target.has_begun_move_in(&directory)? || source.was_moved_to(&directory)?)
+    });
+    Ok(&legs[usize::from(is_out.await?.map_err(|error| cluster_failure(&error))?)..])
+}
+
+/// A mistyped backup name must not be taken for a directory: a move closes the shared log for good.
 fn check_is_directory(to: &Path) -> Result<(), Failure> {
     if to.extension().is_some() && !to.is_dir() {
         let why = "--to looks like a file. A backup's name must end in .backup; to move the log, make that directory first";
@@ -224,7 +277,7 @@ fn failure(error: Error) -> Failure {
     let mut failure = cluster_failure(&error);
     match error {
         // A write may have happened.
-        Error::Unavailable(_) | Error::Quota => {
+        Error::Unavailable(_) | Error::Database(_) | Error::Quota => {
             failure.exit = Exit::Unknown;
             failure.message += ". Then run the same command again";
         }

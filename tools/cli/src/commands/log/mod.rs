@@ -1,5 +1,6 @@
-//! `covenant log` reads the log of a stopped server, or copies a log to and from etcd.
+//! `covenant log` reads the log of a stopped server, moves a log, or accepts one after an accident.
 
+mod accept;
 mod copy;
 
 use clap::Subcommand;
@@ -16,6 +17,7 @@ pub(crate) enum Verb {
     /// Check a log as a server does at startup, and report any corruption.
     Verify(VerifyArgs),
     Copy(copy::Args),
+    Accept(accept::Args),
 }
 
 const ABOUT_COPY: &str = "\
@@ -63,7 +65,7 @@ pub(crate) struct DumpArgs {
 
 It checks all records, the archive and the audit log. If the log does not open, WHY is the error that its
 server would report, and RECORDS is the number of records that `log dump` can still find. Among the replicas
-of a log on etcd, the one with the highest REPLICA-OFFSET is the most complete.
+of a shared log, the one with the highest REPLICA-OFFSET is the most complete.
 
 FAULTS counts corrupt and lost records, a log that does not open, and losses that were found at an earlier
 startup and still need an operator.
@@ -86,6 +88,7 @@ pub(crate) struct VerifyArgs {
 
 pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     let is_whole = match verb {
+        Verb::Accept(args) => return accept::run(args).await,
         Verb::Copy(args) => return copy::run(args).await,
         Verb::Dump(args) => args.which.clone().read(move |log| dump(&args, log)).await,
         Verb::Verify(VerifyArgs { which, output }) => which.read(move |log| verify(output, log)).await,

@@ -133,7 +133,9 @@ impl<'a> Source<'a> {
             Opened::Dumping(stamp, running, output) => (stamp, *running, output),
             Opened::Exported(stamp, id) => {
                 let (mut running, mut output) = (
-                    self.start(&format!("--format=custom --snapshot={id}"))?,
+                    self.start(&format!(
+                        "--format=custom --exclude-schema=covenant_log --snapshot={id}"
+                    ))?,
                     Vec::new(),
                 );
                 if !read_more(&mut running, &mut output).await? {

@@ -1,0 +1,242 @@
+//! Decides who may take a log whose PostgreSQL has failed over, was restored or cloned, or has lost data (H12 to H14).
+//!
+//! Unlike etcd, such a database can go back in time as a part of its ordinary life. Only a process that knew the log
+//! before can tell whether it has, so without one an operator must say so.
+
+use std::time::{Duration, Instant};
+
+use crate::log::{Mark, Owner, REWRITING, State, Unchecked};
+use crate::replica::{each_batch, place};
+use crate::store::{Change, Place};
+use crate::{Error, Member, lock};
+
+/// A rewritten log begins this far after all known replicas, so that every other member loads it anew.
+const REWRITE_GAP: u64 = 1 << 40;
+
+/// What this process has seen of the log.
+#[derive(Default)]
+pub(crate) struct Witness {
+    /// The token of its last leadership.
+    owned: Option<u64>,
+    /// Where its replica was last at the end of a log that had not moved, if replication was synchronous then.
+    pub(crate) followed: Option<Place>,
+    /// Whether it has ever been there, synchronous or not.
+    has_followed: bool,
+    /// The revision of the owner's key at the last read, unless the database has been away since.
+    owner_revision: Option<i64>,
+    /// Whether it has seen the owner write since the database was last away.
+    is_warm: bool,
+    /// The place to which the log has moved, and when that was first seen.
+    moved: Option<(Place, Instant)>,
+    /// What an operator has accepted, and the entry for the audit log.
+    accepted: Option<(Accident, Vec<u8>)>,
+}
+
+impl Witness {
+    /// The database did not answer. It may come back from a snapshot.
+    pub(crate) fn lose_sight(&mut self) {
+        (self.owner_revision, self.is_warm) = (None, false);
+    }
+
+    /// It has taken the log. An owner watches no other, and what it saw before will be old when it has lost the log.
+    pub(crate) fn own(&mut self, owner: &Owner) {
+        *self = Self {
+            owned: Some(owner.token),
+            has_followed: true,
+            ..Self::default()
+        };
+    }
+
+    /// The replica is at the end of this state's log.
+    pub(crate) fn note(&mut self, state: &State) {
+        if let Some(place) = state.place.as_ref().filter(|_| state.change().is_some()) {
+            let since = self.moved.take().filter(|(to, _)| to == place);
+            self.moved = since.or_else(|| Some((place.clone(), Instant::now())));
+            return self.lose_sight();
+        }
+        (self.moved, self.has_followed) = (None, true);
+        self.followed = state.place.clone().filter(|_| state.is_synchronous);
+        let before = self.owner_revision.replace(state.owner_revision);
+        self.is_warm |= before.is_some_and(|before| before < state.owner_revision);
+    }
+
+    /// H12: whether this process knows that a failover has kept every decision.
+    fn vouches(&self, state: &State, last: &Owner) -> bool {
+        let was_owner = self.owned == Some(last.token) && last.released_to.is_none();
+        let is_same = |(followed, recorded): (&Place, &Place)| followed.change_since(recorded).is_none();
+        let has_followed = self
+            .followed
+            .as_ref()
+            .zip(last.place.as_ref())
+            .is_some_and(is_same);
+        state.change() == Some(Change::Timeline) && (was_owner || (has_followed && state.is_synchronous))
+    }
+
+    fn acceptance(&self, state: &State) -> Option<Vec<u8>> {
+        let accepted = self
+            .accepted
+            .clone()
+            .filter(|(accident, _)| *accident == Accident::of(state));
+        accepted.map(|(_, audit)| audit)
+    }
+}
+
+/// An acceptance holds for exactly the log that the operator has seen.
+#[derive(Clone, PartialEq)]
+struct Accident(Option<Place>, Option<Mark>, i64, bool);
+
+impl Accident {
+    fn of(state: &State) -> Self {
+        Self(
+            state.place.clone(),
+            state.head,
+            state.owner_revision,
+            state.has_gone_back(),
+        )
+    }
+}
+
+/// What `covenant log accept` has to accept.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Acceptance {
+    /// The log is at another place, and nobody knows whether it is whole.
+    Moved,
+    /// The database has lost the log's end, and this member's replica takes its place.
+    WentBack,
+}
+
+impl Member {
+    /// Lets this member go on with a log that has moved or gone back. `None` if the log has done neither.
+    ///
+    /// `audit` makes the entry for the audit log. If it gives none, nothing changes.
+    ///
+    /// # Errors
+    /// Why this member must not be the one.
+    pub fn accept(
+        &self,
+        audit: impl FnOnce(Acceptance) -> Option<Vec<u8>>,
+    ) -> Result<Option<Acceptance>, String> {
+        let state = lock(&self.view).state.clone();
+        let accepted = match state.change() {
+            _ if state.has_gone_back() => Acceptance::WentBack,
+            Some(_) => Acceptance::Moved,
+            None if state.head.is_some() => return Ok(None),
+            None => return Err("this coordinator has not read the log yet; try again".to_owned()),
+        };
+        if let Some(best) = self.longer_replica().filter(|_| accepted == Acceptance::WentBack) {
+            return Err(format!(
+                "the replica of {best} has more of the log; give that address as --endpoint"
+            ));
+        }
+        if self.replica.offset().is_none() {
+            return Err("this coordinator is still loading the log; try again".to_owned());
+        }
+        if let Some(entry) = audit(accepted) {
+            lock(&self.witness).accepted = Some((Accident::of(&state), entry));
+        }
+        Ok(Some(accepted))
+    }
+
+    /// The address of the live member with the longest replica, if that is longer than this one's.
+    fn longer_replica(&self) -> Option<String> {
+        let (own, view) = (self.replica.offset().unwrap_or(0), lock(&self.view));
+        let longest = view
+            .live_beside(&self.address)
+            .max_by_key(|seen| view.durable(seen));
+        longest
+            .filter(|seen| view.durable(seen) > own)
+            .map(|seen| seen.presence.address.clone())
+    }
+
+    /// H12: whether the log may be taken where it is now.
+    pub(crate) fn may_take_here(&self, state: &State) -> Result<bool, Error> {
+        let witness = lock(&self.witness);
+        let (Some(change), Some(last), Some((_, since))) = (state.change(), &state.owner, &witness.moved)
+        else {
+            return Ok(true);
+        };
+        // A member whose replica has more gets one lease to close the log.
+        let lease = Duration::from_millis(last.lease_ms);
+        if witness.vouches(state, last) || witness.acceptance(state).is_some() {
+            return Ok(since.elapsed() > lease);
+        }
+        // The last owner may still take it.
+        if change == Change::Timeline && witness.has_followed && since.elapsed() < 2 * lease {
+            return Ok(false);
+        }
+        let what = match change {
+            Change::Database => "was loaded from a dump, or its server was upgraded".to_owned(),
+            Change::Timeline => {
+                "has failed over or was restored, and no running coordinator knows that it is whole"
+                    .to_owned()
+            }
+            Change::Hosts => {
+                let hosts = last.place.as_ref().map(|place| place.hosts.join(","));
+                format!(
+                    "was last used at {}, so this is a clone or a new address",
+                    hosts.unwrap_or_default()
+                )
+            }
+        };
+        Err(Error::Moved(format!(
+            "the log's database {what}. If no other copy of it is in use, run `covenant log accept --reason WHY`"
+        )))
+    }
+
+    /// H13: what the next owner must know before it trusts the log's end; `None` if a running process vouches for that.
+    pub(crate) fn unchecked_at_take(&self, state: &State) -> Option<Unchecked> {
+        let witness = lock(&self.witness);
+        let was_owner = state
+            .owner
+            .as_ref()
+            .is_some_and(|last| witness.owned == Some(last.token));
+        let is_known = state.change().is_none() && (witness.is_warm || was_owner || state.end() == 0);
+        if state.place.is_none() || is_known {
+            return None;
+        }
+        let mut unchecked = state.unchecked.clone().unwrap_or_default();
+        unchecked.audit = witness.acceptance(state).or(unchecked.audit);
+        Some(unchecked)
+    }
+
+    /// H14: once an operator has said so, replaces a log that has gone back by this member's replica.
+    pub(crate) fn rewrite_if_accepted(&self, seen: &State) -> Result<(), Error> {
+        let audit = lock(&self.witness).acceptance(seen);
+        let (Some(audit), Some(own)) = (audit, self.replica.mark()) else {
+            let best = self.longer_replica().unwrap_or_else(|| self.address.clone());
+            return Err(Error::WentBack(format!(
+                "{}. Start every coordinator that still has its directory, and run `covenant log accept --endpoint {best} \
+                 --reason WHY`",
+                seen.closed.as_deref().unwrap_or_default()
+            )));
+        };
+        let beginning = Mark {
+            offset: own.offset.max(seen.end()) + REWRITE_GAP,
+            digest: crate::random()?,
+            ..own
+        };
+        let interrupted =
+            || Error::WentBack("writing the log again was interrupted; repeat the command".to_owned());
+        self.wait(self.log.begin_rewrite(seen, beginning))?;
+        tracing::info!("writing the log again from this coordinator's replica");
+        let end = each_batch(&self.replica, beginning, |marks, batch| {
+            let state = self.wait(self.log.append_copy(REWRITING, marks, batch.into()))?;
+            (state.head == Some(marks[1]))
+                .then_some(())
+                .ok_or_else(interrupted)
+        })?;
+        let released = Owner {
+            released_to: Some(self.address.clone()),
+            ..self.next_owner(seen)?
+        };
+        let unchecked = Unchecked {
+            has_lost: true,
+            audit: Some(audit),
+        };
+        let state = self.wait(self.log.finish_rewrite(end, &released, &unchecked))?;
+        if state.closed.is_some() {
+            return Err(interrupted());
+        }
+        place(&self.replica, end)
+    }
+}

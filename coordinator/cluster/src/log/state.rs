@@ -1,0 +1,268 @@
+//! Defines the values of a log's keys, and reads them from a store's answer.
+//!
+//! | key | value |
+//! |---|---|
+//! | `state:head` | the end of the log, a [`Mark`] |
+//! | `state:start` | a [`Start`] |
+//! | `state:owner` | an [`Owner`] |
+//! | `state:idle` | nothing; while this key is newer than the owner's, the owner's heartbeat is its [`Pulse`] |
+//! | `state:doubt` | nothing; while this key is newer than the owner's, a standby believes that the owner has died |
+//! | `state:closed` | why nobody may serve; usually absent |
+//! | `state:unchecked` | an [`Unchecked`]; usually absent, and always on etcd |
+//! | `state:synchronous` | whether PostgreSQL had synchronous standbys at the last write |
+//! | `member:ADDRESS` | a [`Presence`] |
+//! | `batch:OFFSET` | an `ImageChanges` |
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::pulse::Pulse;
+use crate::store::{Answer, Change, Place};
+use crate::{Databases, Error};
+
+/// The value of `state:closed` during a move into the store. Requests compare this text, so it must not change.
+pub(crate) const UNFINISHED: &str = "`covenant log copy` into it has not finished; run that command again";
+
+/// How the value of `state:closed` begins if PostgreSQL has lost data. It must not change either.
+pub(crate) const WENT_BACK: &str = "the log's database has lost decisions";
+
+/// The value of `state:closed` while such a log is written again.
+pub(crate) const REWRITING: &str =
+    "the log's database has lost decisions, and `covenant log accept` has not finished";
+
+const FORMAT: u32 = 1;
+
+/// A store's cost per batch, besides its bytes. Offsets include it, so that they also bound the number of keys.
+const BATCH_OVERHEAD_BYTES: u64 = 512;
+
+/// A position in a log. Equal marks imply equal histories.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Mark {
+    /// The log's random identity.
+    pub(crate) log: u64,
+    pub(crate) offset: u64,
+    pub(crate) digest: u64,
+}
+
+impl Mark {
+    pub(crate) fn beginning(log: u64) -> Self {
+        Self {
+            log,
+            offset: 0,
+            digest: log,
+        }
+    }
+
+    /// The mark after this batch. Each batch contains the previous digest, so the digests form a chain.
+    pub(crate) fn after(self, batch: &[u8]) -> Self {
+        let digest = Sha256::digest(batch)[..8]
+            .iter()
+            .fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+        Self {
+            log: self.log,
+            offset: self.offset + batch.len() as u64 + BATCH_OVERHEAD_BYTES,
+            digest,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct Owner {
+    pub(crate) address: String,
+    pub(crate) term: u64,
+    /// New for each attempt to take the log.
+    pub(crate) token: u64,
+    /// The owner's lease. Standbys use it instead of their own setting.
+    pub(crate) lease_ms: u64,
+    /// Set once the owner has released the log: the successor's address, or empty for any member.
+    pub(crate) released_to: Option<String>,
+    /// Where it took the log. On etcd the field is absent, as older versions expect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) place: Option<Place>,
+}
+
+/// The status that a member announces.
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct Presence {
+    pub(crate) name: String,
+    pub(crate) address: String,
+    pub(crate) version: String,
+    /// Random for each process.
+    #[serde(default)]
+    pub(crate) process: u64,
+    /// The end of what its replica has on disk, including the log's id.
+    pub(crate) durable: Option<Mark>,
+    pub(crate) behind_bytes: u64,
+    pub(crate) can_take_over: bool,
+    /// A sentence about its certificate's expiry, if that is soon.
+    #[serde(default)]
+    pub(crate) expiry: Option<String>,
+    /// False for a version that would take an idle coordinator for a dead one.
+    #[serde(default)]
+    pub(crate) reads_pulses: bool,
+    /// It rewrites this key only when something changes, and renews the [`Pulse`] of its process instead.
+    #[serde(default)]
+    pub(crate) is_idle: bool,
+    /// False for a version that would lose the log to a mistaken doubt, and with `wait_for_lease`.
+    #[serde(default)]
+    pub(crate) answers_doubts: bool,
+    /// `None` if it does not test its databases.
+    #[serde(default)]
+    pub(crate) databases: Option<Databases>,
+}
+
+/// The offset below which batches were deleted.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Start {
+    format: u32,
+    offset: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    folded: Option<Folded>,
+}
+
+impl Start {
+    pub(super) fn at(offset: u64, folded: Option<Folded>) -> Self {
+        Self {
+            format: FORMAT,
+            offset,
+            folded,
+        }
+    }
+}
+
+/// What a replica needs besides the values that have replaced the deleted batches.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Folded {
+    /// The digest at the start.
+    pub(crate) digest: u64,
+    /// The values are consistent once the batches up to this offset are applied.
+    pub(crate) whole_at: u64,
+    /// The journal's format.
+    pub(crate) format: u32,
+}
+
+/// H13: no running process vouches for the log's end. It is stored, so that it also binds the owner's successors.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct Unchecked {
+    /// The end is known to be lost, so the owner must become SUSPECT.
+    pub(crate) has_lost: bool,
+    /// An operator's acceptance, which may not be in the audit log yet.
+    pub(crate) audit: Option<Vec<u8>>,
+}
+
+/// The log at one moment.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct State {
+    pub(crate) revision: i64,
+    /// `None`: there is no log.
+    pub(crate) head: Option<Mark>,
+    pub(crate) start: u64,
+    pub(crate) folded: Option<Folded>,
+    /// Where PostgreSQL has the log now.
+    pub(crate) place: Option<Place>,
+    pub(crate) is_synchronous: bool,
+    pub(crate) unchecked: Option<Unchecked>,
+    pub(crate) owner: Option<Owner>,
+    pub(crate) owner_revision: i64,
+    pub(crate) idle_revision: i64,
+    pub(crate) doubt_revision: i64,
+    pub(crate) closed: Option<String>,
+    /// The members, each with the revision of its key. Only a full read and a heartbeat fill this.
+    pub(crate) members: Vec<(Presence, i64)>,
+    /// Only a full read fills it.
+    pub(crate) batches: Vec<Bytes>,
+}
+
+impl State {
+    pub(crate) fn is_owned_by(&self, owner: &Owner) -> bool {
+        self.owner.as_ref() == Some(owner) && self.closed.is_none() && self.change().is_none()
+    }
+
+    /// H12: how the log has moved since its last owner took it.
+    pub(crate) fn change(&self) -> Option<Change> {
+        self.place
+            .as_ref()?
+            .change_since(self.owner.as_ref()?.place.as_ref()?)
+    }
+
+    /// H14: whether the log is closed until an operator lets a replica take its place.
+    pub(crate) fn has_gone_back(&self) -> bool {
+        self.closed.as_ref().is_some_and(|why| why.starts_with(WENT_BACK))
+    }
+
+    /// The mark at the start of a log that is whole from there.
+    pub(crate) fn beginning(&self) -> Mark {
+        let log = self.head.map_or(0, |head| head.log);
+        Mark {
+            log,
+            offset: self.start,
+            digest: self.folded.map_or(log, |folded| folded.digest),
+        }
+    }
+
+    /// H9: whether there is a doubt that the owner has not answered.
+    pub(crate) fn is_doubted(&self) -> bool {
+        self.doubt_revision > self.owner_revision
+    }
+
+    /// The owner's pulse, if it renews that instead of its key.
+    pub(crate) fn owner_pulse(&self) -> Option<Pulse> {
+        let is_idle =
+            |owner: &&Owner| self.idle_revision > self.owner_revision && owner.released_to.is_none();
+        self.owner
+            .as_ref()
+            .filter(is_idle)
+            .map(|owner| Pulse::of(owner.token))
+    }
+
+    pub(crate) fn end(&self) -> u64 {
+        self.head.map_or(0, |head| head.offset)
+    }
+}
+
+pub(crate) fn json(value: &impl Serialize) -> Bytes {
+    // The stores compare these bytes, so the order of the fields is part of the format.
+    serde_json::to_vec(value)
+        .expect("plain fields always serialize")
+        .into()
+}
+
+impl TryFrom<Answer> for State {
+    type Error = Error;
+
+    fn try_from(answer: Answer) -> Result<Self, Error> {
+        fn parse<T: DeserializeOwned>(name: &str, value: &[u8]) -> Result<T, Error> {
+            serde_json::from_slice(value).map_err(|_| Error::unreadable(format!("the log's key {name}")))
+        }
+        let mut state = Self {
+            revision: answer.revision,
+            place: answer.place,
+            batches: answer.batches,
+            ..Self::default()
+        };
+        for (name, revision, value) in &answer.keys {
+            match &**name {
+                "state:head" => state.head = Some(parse(name, value)?),
+                "state:owner" => (state.owner, state.owner_revision) = (Some(parse(name, value)?), *revision),
+                "state:idle" => state.idle_revision = *revision,
+                "state:doubt" => state.doubt_revision = *revision,
+                "state:closed" => state.closed = Some(parse(name, value)?),
+                "state:unchecked" => state.unchecked = Some(parse(name, value)?),
+                "state:synchronous" => state.is_synchronous = parse(name, value)?,
+                "state:start" => match parse::<Start>(name, value)? {
+                    start if start.format == FORMAT => {
+                        (state.start, state.folded) = (start.offset, start.folded)
+                    }
+                    start => return Err(Error::unreadable(format!("the log of format {}", start.format))),
+                },
+                _ if name.starts_with("member:") => state
+                    .members
+                    .extend(parse(name, value).map(|one| (one, *revision))),
+                _ => {}
+            }
+        }
+        Ok(state)
+    }
+}

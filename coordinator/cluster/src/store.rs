@@ -1,0 +1,105 @@
+//! The seam between the log's rules and the two stores that can hold it: one conditional, atomic request.
+
+use std::ops::Range;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::runtime::{Builder, Handle, Runtime};
+
+use crate::Error;
+
+/// A separate thread for the store: the journal's thread blocks on it, and a busy server must not delay heartbeats.
+static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
+    Builder::new_multi_thread()
+        .worker_threads(1)
+        .thread_name("cluster")
+        .enable_all()
+        .build()
+});
+
+pub(crate) fn runtime() -> Result<&'static Handle, Error> {
+    let failed = |error| Error::Settings(format!("no thread for the log: {error}"));
+    RUNTIME.as_ref().map(Runtime::handle).map_err(failed)
+}
+
+/// Changes that happen together, and only if all conditions hold. A store may run it more than once, or late.
+#[derive(Default)]
+pub(crate) struct Request {
+    /// These keys must have these values.
+    pub(crate) values: Vec<(&'static str, Bytes)>,
+    /// These keys must have these revisions. An absent key has the revision 0.
+    pub(crate) revisions: Vec<(&'static str, i64)>,
+    /// The log must be on this server.
+    pub(crate) at: Option<Place>,
+    /// The keys to put, or to delete.
+    pub(crate) changes: Vec<(String, Option<Bytes>)>,
+    /// A batch to add at this offset.
+    pub(crate) batch: Option<(u64, Bytes)>,
+    /// The offsets of the batches to delete.
+    pub(crate) trim: Option<Range<u64>>,
+    /// What takes their place in PostgreSQL.
+    pub(crate) fold: Option<Fold>,
+    /// Whether all batches and folded values are deleted first. Only PostgreSQL does that.
+    pub(crate) clears: bool,
+    /// Whether it may create the store's tables.
+    pub(crate) creates: bool,
+    /// Whether it must be a write even without a change, so that its answer cannot be stale.
+    pub(crate) confirms: bool,
+    /// The offsets of the batches to read.
+    pub(crate) read_batches: Option<Range<u64>>,
+    pub(crate) read_members: bool,
+}
+
+/// The present values of the keys that some batches have changed.
+#[derive(Clone, Default)]
+pub(crate) struct Fold {
+    /// Each key begins with its space. `None` deletes it.
+    pub(crate) values: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// The log must reach this offset, because the values may come from any batch below it.
+    pub(crate) whole_at: u64,
+}
+
+/// The store at one moment after a request. It always has the keys that begin with `state:`.
+#[derive(Default)]
+pub(crate) struct Answer {
+    /// etcd's revision.
+    pub(crate) revision: i64,
+    /// Each key with its revision and its value.
+    pub(crate) keys: Vec<(String, i64, Bytes)>,
+    pub(crate) batches: Vec<Bytes>,
+    pub(crate) place: Option<Place>,
+}
+
+/// Where a log is in PostgreSQL. A failover, a restore or a clone changes it, and may have lost the log's end.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct Place {
+    /// The hosts of the coordinator's URL, with their ports. Only they tell a snapshot of a volume from its original.
+    pub(crate) hosts: Vec<String>,
+    /// The system identifier, and the OIDs of the database and of a table.
+    pub(crate) database: String,
+    pub(crate) timeline: String,
+}
+
+impl Place {
+    /// How this place differs from an earlier one. One shared host is enough, so that a URL can gain and lose standbys.
+    pub(crate) fn change_since(&self, earlier: &Self) -> Option<Change> {
+        if self.database != earlier.database {
+            Some(Change::Database)
+        } else if !self.hosts.iter().any(|host| earlier.hosts.contains(host)) {
+            Some(Change::Hosts)
+        } else {
+            (self.timeline != earlier.timeline).then_some(Change::Timeline)
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Change {
+    /// A dump was loaded, or the server was upgraded.
+    Database,
+    /// The server was cloned, or has a new address.
+    Hosts,
+    /// A standby was promoted, or a backup was recovered.
+    Timeline,
+}
