@@ -354,6 +354,21 @@ groups:
           summary: "{{ $labels.instance }} is not allowed to compact the history of etcd, which grows until etcd is full"
           runbook: docs/operating/runbook.md#covenantetcdnotcompacted-etcd_not_compacted
 
+      - alert: CovenantLogDatabase
+        expr: covenant_needs{code=~"LOG_NOT_VACUUMED|LOG_UNSAFE"} > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The PostgreSQL with the log of {{ $labels.instance }} needs an operator: {{ $labels.code }}"
+          runbook: docs/operating/runbook.md#covenantlogdatabase
+
+      - alert: CovenantFencesWait
+        expr: covenant_needs{code="FENCES_WAIT"} > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not heard from every participant since a cold start, so orphans keep their locks"
+          runbook: docs/operating/runbook.md#covenantfenceswait-fences_wait
+
       - alert: CovenantTakeOvers
         expr: max by (job) (covenant_cluster_term) - max by (job) (covenant_cluster_term offset 15m > 0) > 5
         labels: { severity: warning }

@@ -215,7 +215,12 @@ impl Plan {
     ///
     /// Call [`Plan::with_tls`] first. Afterwards [`Plan::set`] changes all of them, and [`Plan::with`] only c1.
     pub fn on_etcd(self, etcd: &Etcd, coordinators: usize) -> Result<Self> {
-        let mut plan = self.set("etcd.url", etcd.url()).set("etcd.create", true);
+        self.sharing(&etcd.url(), coordinators)
+    }
+
+    /// Like [`Plan::on_etcd`], for the log at any URL.
+    pub fn sharing(self, url: &str, coordinators: usize) -> Result<Self> {
+        let mut plan = self.set("etcd.url", url).set("etcd.create", true);
         let mut urls = plan.coordinator.url();
         for number in 2..=coordinators {
             let other = plan.coordinator.sibling(&format!("c{number}"))?;

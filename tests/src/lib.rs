@@ -36,6 +36,7 @@ pub mod relay;
 pub mod rogue;
 pub mod server;
 pub mod snapshot;
+pub mod store;
 pub mod strace;
 pub mod tier;
 pub mod tls;

@@ -18,6 +18,8 @@ const REWRITE_GAP: u64 = 1 << 40;
 pub(crate) struct Witness {
     /// The token of its last leadership.
     owned: Option<u64>,
+    /// The highest term that it has seen.
+    term: u64,
     /// Where its replica was last at the end of a log that had not moved, if replication was synchronous then.
     pub(crate) followed: Option<Place>,
     /// Whether it has ever been there, synchronous or not.
@@ -38,38 +40,56 @@ impl Witness {
         (self.owner_revision, self.is_warm) = (None, false);
     }
 
-    /// It has taken the log. An owner watches no other, and what it saw before will be old when it has lost the log.
     pub(crate) fn own(&mut self, owner: &Owner) {
         *self = Self {
             owned: Some(owner.token),
-            has_followed: true,
+            term: owner.term,
             ..Self::default()
         };
     }
 
-    /// The replica is at the end of this state's log.
-    pub(crate) fn note(&mut self, state: &State) {
+    /// It has read this state, however far its replica is.
+    pub(crate) fn see(&mut self, state: &State) {
+        self.term = self.term.max(state.owner.as_ref().map_or(0, |owner| owner.term));
+        if state.change().is_none() && !state.is_synchronous {
+            self.followed = None;
+        }
+    }
+
+    /// The replica is at the end of this state's log, which has not moved.
+    pub(crate) fn follow(&mut self, state: &State) {
+        (self.moved, self.has_followed) = (None, true);
+        self.followed = state.place.clone().filter(|_| state.is_synchronous);
+    }
+
+    /// A standby's replica is at the end of this state's log.
+    pub(crate) fn catch_up(&mut self, state: &State) {
         if let Some(place) = state.place.as_ref().filter(|_| state.change().is_some()) {
             let since = self.moved.take().filter(|(to, _)| to == place);
             self.moved = since.or_else(|| Some((place.clone(), Instant::now())));
             return self.lose_sight();
         }
-        (self.moved, self.has_followed) = (None, true);
-        self.followed = state.place.clone().filter(|_| state.is_synchronous);
+        self.follow(state);
         let before = self.owner_revision.replace(state.owner_revision);
         self.is_warm |= before.is_some_and(|before| before < state.owner_revision);
     }
 
+    /// An owner's replica has everything that it has acted on. That says nothing about a successor.
+    fn was_last_owner(&self, last: &Owner) -> bool {
+        self.owned == Some(last.token) && last.term >= self.term
+    }
+
     /// H12: whether this process knows that a failover has kept every decision.
     fn vouches(&self, state: &State, last: &Owner) -> bool {
-        let was_owner = self.owned == Some(last.token) && last.released_to.is_none();
+        let was_owner = self.was_last_owner(last) && last.released_to.is_none();
         let is_same = |(followed, recorded): (&Place, &Place)| followed.change_since(recorded).is_none();
         let has_followed = self
             .followed
             .as_ref()
             .zip(last.place.as_ref())
             .is_some_and(is_same);
-        state.change() == Some(Change::Timeline) && (was_owner || (has_followed && state.is_synchronous))
+        let is_synchronous = has_followed && state.is_synchronous && last.term >= self.term;
+        state.change() == Some(Change::Timeline) && (was_owner || is_synchronous)
     }
 
     fn acceptance(&self, state: &State) -> Option<Vec<u8>> {
@@ -189,7 +209,7 @@ impl Member {
         let was_owner = state
             .owner
             .as_ref()
-            .is_some_and(|last| witness.owned == Some(last.token));
+            .is_some_and(|last| witness.was_last_owner(last));
         let is_known = state.change().is_none() && (witness.is_warm || was_owner || state.end() == 0);
         if state.place.is_none() || is_known {
             return None;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use covenant_journal::{ImageError, Journal, Options, open_store, set_role};
 
-use crate::log::{Log, Mark, State, UNFINISHED, WENT_BACK};
+use crate::log::{Log, Mark, REWRITING, State, UNFINISHED, WENT_BACK};
 use crate::replica::{Position, audit_once, decode, each_batch, place};
 use crate::{Error, REPLICA_ROLE, Replica, Settings, fold};
 
@@ -50,33 +50,29 @@ impl Copier {
         &self.log.url
     }
 
-    /// Whether a move of this directory into the store has begun.
+    /// Whether a move from this log to `target` through the directory has ended its first half.
     ///
     /// # Errors
-    /// [`Error::OtherLog`] if the store has another log, and whatever would keep it from taking one.
-    pub fn has_begun_move_in(&self, directory: &Path) -> Result<bool, Error> {
-        self.wait(self.log.check_settings())?;
-        let Some(head) = self.wait(self.log.state())?.head else {
-            return (self.log.postgres())
-                .map_or(Ok(false), |it| self.wait(it.check_may_create()).map(|()| false));
-        };
-        let Some(role) = covenant_journal::owner(directory).ok().flatten() else {
-            return Err(self.has_log_already());
-        };
-        let own = Replica::on(open_store(directory, &Options::new(&role))?)?.mark();
-        own.filter(|own| own.log == head.log)
-            .map(|_| true)
-            .ok_or_else(|| self.has_log_already())
-    }
-
-    /// Whether the log has been moved out to this directory.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
-    pub fn was_moved_to(&self, directory: &Path) -> Result<bool, Error> {
+    /// [`Error::OtherLog`] if the target has another log, and whatever else would keep it from taking this one.
+    pub fn has_left_for(&self, target: &Self, directory: &Path) -> Result<bool, Error> {
         let (closed, start) = (self.wait(self.log.state())?.closed, moved_to(directory));
-        let is_plain = matches!(covenant_journal::owner(directory), Ok(Some(role)) if role == PLAIN_ROLE);
-        Ok(is_plain && closed.is_some_and(|why| why.starts_with(&start)))
+        let is_closed = closed.is_some_and(|why| why.starts_with(&start));
+        let role = covenant_journal::owner(directory).ok().flatten();
+        self.wait(target.log.check_settings())?;
+        let Some(head) = self.wait(target.log.state())?.head else {
+            if let Some(postgres) = target.log.postgres() {
+                self.wait(postgres.check_may_create())?;
+            }
+            return Ok(is_closed && role.is_some_and(|role| role == PLAIN_ROLE));
+        };
+        let role = role
+            .filter(|_| is_closed)
+            .ok_or_else(|| target.has_log_already())?;
+        let own = Replica::on(open_store(directory, &Options::new(&role))?)?.mark();
+        let is_moving_in = own.is_some_and(|own| own.log == head.log);
+        is_moving_in
+            .then_some(true)
+            .ok_or_else(|| target.has_log_already())
     }
 
     /// Makes a stopped, verified directory the first replica of a new log. Returns whether the store holds all of it, which etcd does
@@ -160,21 +156,14 @@ impl Copier {
     /// continue the replica. If that proves that etcd has lost data, the log is closed.
     pub fn catch_up(&self, directory: &Path, mut progress: impl FnMut(u64)) -> Result<(), Error> {
         let state = self.wait(self.log.read(None))?;
-        let head = state.head.filter(|_| state.closed.as_deref() != Some(UNFINISHED));
+        let head = state
+            .head
+            .filter(|_| !matches!(state.closed.as_deref(), Some(UNFINISHED | REWRITING)));
         let head = head.ok_or_else(|| {
             self.refusal("has no complete log; check the URL, or see docs/operating/runbook.md, LOG_CLOSED")
         })?;
         if is_closed_for(&state, directory) {
             return Ok(());
-        }
-        // Out of the store, nothing would remember the doubt.
-        if state.change().is_some()
-            || state.has_gone_back()
-            || state.unchecked.as_ref().is_some_and(|one| one.has_lost)
-        {
-            return Err(
-                self.refusal("may lack decisions; start a coordinator on it, and follow `covenant status`")
-            );
         }
         let replica = Replica::open(directory, &Options::new(REPLICA_ROLE))?;
         let mut mark = replica.mark().unwrap_or(Mark::beginning(head.log));
@@ -188,6 +177,8 @@ impl Copier {
             })?;
             let moved_on = || Error::NoPeer("its start has moved meanwhile".to_owned());
             mark = replica.mark().ok_or_else(moved_on)?;
+            let whole_at = head.offset;
+            replica.set_position(Some(Position { mark, whole_at }))?;
         } else if replica.mark().is_none() && state.start == 0 {
             replica.clear()?;
             let whole_at = head.offset;
@@ -240,6 +231,14 @@ impl Copier {
             .mark()
             .filter(|mark| state.head.is_some_and(|head| head.log == mark.log));
         let end = end.ok_or_else(|| self.not_continued())?;
+        // Out of the store, nothing would remember the doubt.
+        if state.has_gone_back()
+            || (state.closed.is_none() && (state.change().is_some() || state.unchecked.is_some()))
+        {
+            return Err(
+                self.refusal("may lack decisions; start a coordinator on it, and follow `covenant status`")
+            );
+        }
         if state.closed.is_none() {
             self.wait_for_lease(&state)?;
             let why = format!(

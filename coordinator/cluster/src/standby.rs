@@ -53,6 +53,7 @@ impl Member {
     /// Only permanent errors; temporary ones are retried.
     pub fn stand_by(self: &Arc<Self>, follower: &mut dyn Follower) -> Result<Option<Arc<Tenure>>, Error> {
         assert!(self.tenure().is_none(), "the owner does not stand by");
+        self.note(Task::Fold, None);
         while !self.has_left.load(Ordering::Acquire) {
             let looked = self.look(follower);
             match looked {
@@ -102,6 +103,7 @@ impl Member {
         };
         let pulse_silence = self.wait(self.log.pulse_silence(&state))?;
         lock(&self.view).update(&state, pulse_silence);
+        lock(&self.witness).see(&state);
         let is_at_end = match state.closed.as_deref() {
             Some(REWRITING) => Ok(true),
             _ => self.catch_up(&state, head, follower),
@@ -115,7 +117,7 @@ impl Member {
         }
         self.is_new.store(false, Ordering::Relaxed);
         follower.caught_up(&self.replica.image);
-        lock(&self.witness).note(&state);
+        lock(&self.witness).catch_up(&state);
         let may_take = self.may_take_here(&state)?;
         self.set_progress(true, self.progress().1);
         if may_take && self.is_free(&state) && !self.has_left.load(Ordering::Acquire) {

@@ -55,6 +55,7 @@ async fn renew(leadership: Weak<Tenure>) -> Option<()> {
         let state = leadership.insist(renew).await?;
         leadership.extend(*lock(&tried));
         lock(&member.view).update(&state, Some(Duration::ZERO));
+        lock(&member.witness).follow(&state);
         let keeps_too_much = member.settings.keeps_too_much(lock(&member.view).kept_bytes());
         leadership
             .is_full
@@ -171,13 +172,12 @@ fn needless_below(view: &View, settings: &Settings) -> u64 {
         .copied()
         .unwrap_or(0);
     let back = |times: u64| view.state.end().saturating_sub(times * settings.keep_bytes);
+    let slowest = durable.first().copied().unwrap_or(0);
+    if settings.is_postgres() {
+        // It keeps the values, so it needs no copies on disks. It has no quota either, and a member that loads the log
+        // must begin again whenever the start moves.
+        return back(1).min(slowest);
+    }
     // Keep batches for a slow or copying member, but only up to half of the maximum size.
-    let slowest = durable.first().copied().unwrap_or(0).max(back(4));
-    // PostgreSQL keeps the values, so it needs no copies on disks.
-    let copied = if settings.is_postgres() {
-        u64::MAX
-    } else {
-        has_copies
-    };
-    back(1).min(copied).min(slowest)
+    back(1).min(has_copies).min(slowest.max(back(4)))
 }

@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 
 use covenant_rules::Name;
 
+/// Names that the log does not know are remembered only up to this many.
+const MAX_NAMES: usize = 65_536;
+
 #[derive(Default)]
 pub(crate) struct Asked {
     /// The databases' agents that have not shown their proofs yet. Other participants say it all in their Hello.
@@ -21,13 +24,13 @@ impl Asked {
     }
 
     pub(crate) fn note_proofs(&mut self, name: &Name) {
-        if self.owing.remove(name) {
+        if self.owing.remove(name) || self.shown.len() < MAX_NAMES {
             self.shown.insert(name.clone());
         }
     }
 
-    /// Only its Hello makes the coordinator SUSPECT, so a participant counts from then on.
-    pub(crate) fn note_welcome(&mut self, name: &Name) {
+    /// A Hello counts even if it is refused, because its position is looked at first.
+    pub(crate) fn note_hello(&mut self, name: &Name) {
         if !self.owing.contains(name) {
             self.done.insert(name.clone());
         }

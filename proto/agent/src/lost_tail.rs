@@ -41,6 +41,11 @@ impl LostTail {
         self.unexplained.insert(name.clone())
     }
 
+    /// Notes that its Hello has had its effect, even if it was refused.
+    pub fn forget_unexplained_proof(&mut self, name: &Name) {
+        self.unexplained.remove(name);
+    }
+
     /// Notes any record that the coordinator has appended.
     pub fn note_append(&mut self, lsn: Lsn) {
         self.appended.get_or_insert((lsn - 1, lsn)).1 = lsn;

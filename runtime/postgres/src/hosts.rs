@@ -61,6 +61,18 @@ impl Hosts {
         &self.all
     }
 
+    /// The index of the host that is tried first.
+    #[must_use]
+    pub fn last_good(&self) -> usize {
+        self.last_good.load(Ordering::Relaxed)
+    }
+
+    /// Lets the next connection try this host last.
+    pub fn try_after(&self, index: usize) {
+        self.last_good
+            .store((index + 1) % self.all.len(), Ordering::Relaxed);
+    }
+
     /// The address's `sslmode`.
     #[must_use]
     pub fn tls_mode(&self) -> &str {

@@ -74,6 +74,13 @@ async fn owners_and_agents_are_replaced_without_a_command() -> Result<()> {
 }
 
 #[tokio::test]
+async fn the_bank_survives_faults_at_every_step_with_its_log_in_postgres() -> Result<()> {
+    let arguments =
+        "--databases --log-in-postgres --duration 60s --lease-ms 3000 --rate 10 --prepared-margin-ms 20000";
+    holds(tier::seed(7)?, arguments, &[]).await.map(drop)
+}
+
+#[tokio::test]
 async fn every_accident_is_explained_exactly_and_the_runbook_repairs_it() -> Result<()> {
     let arguments = "--databases --accidents --duration 10s --rate 40";
     holds(tier::seed(7)?, arguments, &[]).await.map(drop)

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use covenant_tests::etcd::Etcd;
 use covenant_tests::prelude::*;
+use covenant_tests::store::Store;
 
 fn copy(from: impl AsRef<Path>, to: impl AsRef<Path>) -> String {
     format!("log copy --yes --from {:?} --to {:?}", from.as_ref(), to.as_ref())
@@ -23,8 +24,8 @@ async fn killed(line: &str, call: &str, file: &Path) -> Result<()> {
 
 #[tokio::test]
 async fn killed_moves_in_and_out_leave_one_live_log_and_a_repeat_finishes_them() -> Result<()> {
-    let (etcd, mut cluster) = tokio::try_join!(Etcd::start(1, ""), Cluster::with_ledger_b_in_doubt(100))?;
-    let (url, plain) = (etcd.url(), cluster.coordinator.launch().clone());
+    let (store, mut cluster) = tokio::try_join!(Store::start(), Cluster::with_ledger_b_in_doubt(100))?;
+    let (url, plain) = (store.url(), cluster.coordinator.launch().clone());
     let [c2, new, file] = ["c2", "new", "c.backup"].map(|name| cluster.directory().join(name));
     let (c1, second) = (plain.data_dir(), on(&Launch::coordinator(&c2)?, &url));
     let lineage = cluster.coordinator.ready().text("lineage")?.to_owned();
@@ -56,6 +57,11 @@ async fn killed_moves_in_and_out_leave_one_live_log_and_a_repeat_finishes_them()
     // It has only etcd to learn from.
     let mut owner = second.start().await?;
     owner.json(0, "tx get T").await?.has("outcome=COMMITTED")?;
+    // In PostgreSQL, it would wait for ledger B before it lets the log be moved out.
+    let accepted = owner
+        .json(0, "log accept --without-proofs --yes --reason test")
+        .await?;
+    let accepted = accepted.has("accepted=true").ok().map(|()| "AcceptLog");
     owner.exits(0, "tx pause T --yes --reason on-etcd").await?;
     owner.exits(0, "tx resume T --yes --reason on-etcd").await?;
     covenant(copy(&url, &file))
@@ -84,7 +90,12 @@ async fn killed_moves_in_and_out_leave_one_live_log_and_a_repeat_finishes_them()
     let audit = cluster.json(0, "audit list").await?;
     assert_eq!(
         audit.column("entries", "order")?,
-        ["CopyLog", "Pause", "Resume", "CopyLog"]
+        Vec::from_iter(
+            ["CopyLog"]
+                .into_iter()
+                .chain(accepted)
+                .chain(["Pause", "Resume", "CopyLog"])
+        )
     );
     cluster.ledger_b.restart().await?;
     cluster.ends_with(100).await
@@ -157,14 +168,11 @@ async fn a_replica_of_a_lost_etcd_is_only_restored_and_a_large_log_is_copied_fro
 
 #[tokio::test]
 async fn a_copy_that_finds_a_deleted_batch_leaves_the_log_open() -> Result<()> {
-    let etcd = Etcd::start(1, "").await?;
-    let cluster = Plan::new()?.on_etcd(&etcd, 1)?.start().await?;
+    let store = Store::start().await?;
+    let cluster = Plan::new()?.sharing(&store.url(), 1)?.start().await?;
     cluster.commits(&Transfer::new("T", 1)).await?;
-    let keys = etcd.ctl("get --prefix --keys-only /covenant/batch:");
-    let keys = keys.exits(0).await?.stdout;
-    let second = keys.split_whitespace().nth(1).context("one batch")?;
-    etcd.ctl("del").arg(second).exits(0).await?.prints(&["1"])?;
-    let copy_to = |to| covenant(copy(etcd.url(), to)).dir(cluster.directory());
+    store.delete_batch(1)?;
+    let copy_to = |to| covenant(copy(store.url(), to)).dir(cluster.directory());
     copy_to("c.backup").exits(0).await?.says(&["is asked"])?;
     // The second try finds what the first has left.
     for _ in 0..2 {

@@ -1,21 +1,11 @@
 //! A standby takes over from a dead owner without its lease, and never from a living one.
 
-use covenant_tests::etcd::Etcd;
 use covenant_tests::faults::Cut;
 use covenant_tests::faults::proxy::Proxy;
 use covenant_tests::prelude::*;
+use covenant_tests::store::Store;
 
 use super::take_over::LONG_LEASE_MS;
-
-async fn revision(etcd: &Etcd, key: &str) -> Result<f64> {
-    let found = etcd.ctl(&format!("get -w json /covenant/state:{key}"));
-    found
-        .exits(0)
-        .await?
-        .stdout
-        .parse::<Value>()?
-        .number("kvs.0.mod_revision")
-}
 
 /// Waits until the standby has a new connection through this line, and an answer on it.
 async fn is_watched(line: &Proxy, (connections, bytes): (u64, u64)) -> Result<()> {
@@ -31,9 +21,9 @@ async fn is_watched(line: &Proxy, (connections, bytes): (u64, u64)) -> Result<()
 #[tokio::test]
 async fn h9_an_owner_behind_a_firewall_keeps_the_log_and_a_dead_one_loses_it_before_its_lease() -> Result<()>
 {
-    let etcd = Etcd::start(1, "").await?;
+    let store = Store::start().await?;
     let plan = Plan::new()?
-        .on_etcd(&etcd, 2)?
+        .sharing(&store.url(), 2)?
         .set("etcd.lease_ms", LONG_LEASE_MS);
     let line = Proxy::start(plan.coordinator.address()).await?;
     let advertise = format!("--advertise={}", line.url());
@@ -42,15 +32,15 @@ async fn h9_an_owner_behind_a_firewall_keeps_the_log_and_a_dead_one_loses_it_bef
     is_watched(&line, (0, 0)).await?;
 
     line.cut(Cut::Refuse);
-    let doubt = eventually(async || revision(&etcd, "doubt").await).await?;
+    let doubt = eventually(async || store.revision("doubt")).await?;
     // The standby is refused twice a second, so this takes several times as long as a doubt may stay unanswered.
     eventually(async || {
-        ensure!(line.met() >= 5 && revision(&etcd, "owner").await? > doubt);
+        ensure!(line.met() >= 5 && store.revision("owner")? > doubt);
         Ok(())
     })
     .await?;
     owner.json(0, "cluster list").await?.has("term=1")?;
-    assert_eq!(revision(&etcd, "doubt").await?, doubt);
+    assert_eq!(store.revision("doubt")?, doubt);
 
     let passed = line.passed();
     line.heal(Cut::Refuse);

@@ -4,11 +4,11 @@ use covenant_client::{Client, Error, Link, bounded};
 use covenant_proto::v1::cluster_service_client::ClusterServiceClient;
 use covenant_proto::v1::operator_service_client::OperatorServiceClient;
 use covenant_proto::v1::{GetClusterRequest, GetFiguresRequest};
-use covenant_tests::etcd::Etcd;
 use covenant_tests::faults::proxy::Proxy;
 use covenant_tests::prelude::*;
 use covenant_tests::python;
 use covenant_tests::server::free_port;
+use covenant_tests::store::Store;
 use futures_util::future::try_join_all;
 
 /// Three coordinators. Both ledgers know only the standby c3, and B is the one in Python.
@@ -22,8 +22,8 @@ async fn through_a_standby(plan: Plan) -> Result<Cluster> {
 
 #[tokio::test]
 async fn one_standby_leads_to_the_owner_and_past_a_frozen_one() -> Result<()> {
-    let etcd = Etcd::start(1, "").await?;
-    let mut cluster = through_a_standby(Plan::new()?.on_etcd(&etcd, 3)?).await?;
+    let store = Store::start().await?;
+    let mut cluster = through_a_standby(Plan::new()?.sharing(&store.url(), 3)?).await?;
     cluster.member(2).exits(0, "tx list").await?;
     let mut raw = OperatorServiceClient::new(cluster.member(2).launch().link()?.channel());
     eventually(async || Ok(raw.get_figures(GetFiguresRequest {}).await?)).await?;
@@ -45,10 +45,10 @@ async fn one_standby_leads_to_the_owner_and_past_a_frozen_one() -> Result<()> {
 
 #[tokio::test]
 async fn a_hint_to_clear_text_is_followed_with_tls_also_through_a_hand_over() -> Result<()> {
-    let (etcd, plan) = (Etcd::start(1, "").await?, Plan::new()?.with_tls()?);
+    let (store, plan) = (Store::start().await?, Plan::new()?.with_tls()?);
     let clear = format!("--advertise=http://{}", plan.coordinator.address());
     let plan = plan
-        .on_etcd(&etcd, 3)?
+        .sharing(&store.url(), 3)?
         .with(Who::Coordinator, |c1| c1.argument(clear));
     let mut cluster = through_a_standby(plan).await?;
     cluster.commits(&Transfer::new("before", 1)).await?;
@@ -61,14 +61,14 @@ async fn a_hint_to_clear_text_is_followed_with_tls_also_through_a_hand_over() ->
 
 #[tokio::test]
 async fn without_an_owner_members_can_be_asked_and_errors_are_truthful() -> Result<()> {
-    let mut etcd = Etcd::start(1, "").await?;
-    let mut cluster = Plan::new()?.on_etcd(&etcd, 2)?.start().await?;
+    let mut store = Store::start().await?;
+    let mut cluster = Plan::new()?.sharing(&store.url(), 2)?.start().await?;
     let (transfer, timeout) = (Transfer::new("T", 1).transaction(), Duration::from_secs(3));
     cluster.ledger_b.process().pause()?;
     let client = cluster.client().clone();
     let outage = async {
         eventually(async || cluster.outcome("T").await?.is("IN_PROGRESS")).await?;
-        etcd.kill(0);
+        store.kill().await?;
         cluster.coordinator.kill()
     };
     let (in_flight, outage) = tokio::join!(client.execute(&transfer, timeout), outage);
@@ -153,8 +153,8 @@ async fn all_addresses_of_a_name_are_asked_and_a_single_machine_is_not_as_root()
 
 #[tokio::test]
 async fn one_address_of_a_balancer_leads_to_the_owner_past_dead_and_frozen_members() -> Result<()> {
-    let etcd = Etcd::start(1, "").await?;
-    let mut plan = Plan::new()?.on_etcd(&etcd, 3)?;
+    let store = Store::start().await?;
+    let mut plan = Plan::new()?.sharing(&store.url(), 3)?;
     let (mut members, mut reserved) = (Vec::new(), Vec::new());
     for launch in plan.others.iter_mut().chain([&mut plan.coordinator]) {
         let (nowhere, port) = free_port()?;

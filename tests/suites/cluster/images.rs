@@ -8,6 +8,7 @@ use covenant_journal::limits::{CHUNK_BYTES, KEY_BYTES_MAX};
 use covenant_journal::{Batch, FORMAT_WITH_SAGAS, Image, Key, MemoryImage, Options, Space, open_store};
 use covenant_tests::etcd::Etcd;
 use covenant_tests::prelude::*;
+use covenant_tests::store::Store;
 
 type Values = BTreeMap<(Space, Key), Vec<u8>>;
 
@@ -102,14 +103,25 @@ fn memory_conforms() -> Result<()> {
     })
 }
 
-/// Each start is another member with an empty disk, so all that it finds comes from etcd.
 #[tokio::test]
 async fn etcd_conforms() -> Result<()> {
-    let (etcd, mut settings, mut directories) = (Etcd::start(1, "").await?, Settings::default(), Vec::new());
-    (settings.url, settings.lease_ms) = (etcd.url(), super::take_over::LONG_LEASE_MS);
+    store_conforms(Store::Etcd(Etcd::start(1, "").await?)).await
+}
+
+#[tokio::test]
+async fn postgres_conforms() -> Result<()> {
+    store_conforms(Store::postgres().await?).await
+}
+
+/// Each start is another member with an empty disk, so all that it finds comes from the store.
+async fn store_conforms(store: Store) -> Result<()> {
+    let (mut settings, mut directories) = (Settings::default(), Vec::new());
+    (settings.url, settings.lease_ms) = (store.url(), super::take_over::LONG_LEASE_MS);
     settings.create = true;
     let open = move || -> Result<Arc<dyn Image>> {
-        super::take_over::end_lease(&etcd)?;
+        if !directories.is_empty() {
+            store.end_lease()?;
+        }
         let (listen, directory) = (covenant_tests::server::free_port()?.0, scratch()?);
         let about = About {
             name: "c".into(),

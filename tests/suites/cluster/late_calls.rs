@@ -9,7 +9,7 @@ use h2::{RecvStream, server::SendResponse};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::take_over::{SHORT_LEASE_MS, ask, end_lease, plan};
+use super::take_over::{SHORT_LEASE_MS, ask, plan};
 
 /// The id of the transaction whose writes a [`Proxy`] looks for.
 const MARKED: &str = "marked-transfer";
@@ -110,6 +110,11 @@ async fn read(body: &mut RecvStream) -> Result<Bytes> {
     Ok(all.into())
 }
 
+/// Lets a standby take over at once.
+fn end_lease(etcd: &Etcd) -> Result<()> {
+    etcd.ctl("del /covenant/state:owner").output().map(drop)
+}
+
 fn through(plan: Plan, hosts: impl std::fmt::Display) -> Plan {
     plan.with(Who::Coordinator, |c1| {
         c1.variable("COVENANT_ETCD__URL", format!("etcd://{hosts}"))
@@ -121,7 +126,7 @@ async fn h1_a_write_that_arrives_after_the_take_over_never_lands() -> Result<()>
     let etcd = Etcd::start(1, "").await?;
     let proxy = Proxy::start(&etcd).await?;
     proxy.state.send_modify(|state| state.holds_from_marked = true);
-    let plan = through(plan(&etcd, 2)?, proxy.listen).set("etcd.lease_ms", SHORT_LEASE_MS);
+    let plan = through(plan(&etcd.url(), 2)?, proxy.listen).set("etcd.lease_ms", SHORT_LEASE_MS);
     // Waiting for etcd is not a disk that hangs, and must not end the process.
     let mut plan = plan.set("log.force_timeout_ms", SHORT_LEASE_MS / 2);
     // The successor writes nothing, so only the owner's key keeps the late write out.
@@ -149,7 +154,7 @@ async fn h3_a_take_that_a_late_write_overtakes_fails_and_the_successor_has_that_
     let etcd = Etcd::start(1, "").await?;
     let (first, second) = (Proxy::start(&etcd).await?, Proxy::start(&etcd).await?);
     first.state.send_modify(|state| state.holds_from_marked = true);
-    let mut plan = through(plan(&etcd, 2)?, first.listen).set("etcd.lease_ms", SHORT_LEASE_MS);
+    let mut plan = through(plan(&etcd.url(), 2)?, first.listen).set("etcd.lease_ms", SHORT_LEASE_MS);
     let url = format!("etcd://{}", second.listen);
     plan.others[0] = plan.others[0].clone().variable("COVENANT_ETCD__URL", url);
     let mut cluster = plan.start().await?;
@@ -184,9 +189,12 @@ async fn h4_a_write_whose_answer_is_lost_lands_once_and_waits_for_no_silent_memb
     let etcd = Etcd::start(1, "").await?;
     let (proxy, silent) = (Proxy::start(&etcd).await?, Proxy::start(&etcd).await?);
     silent.state.send_modify(|state| state.holds = true);
-    let cluster = through(plan(&etcd, 1)?, format!("{},{}", proxy.listen, silent.listen))
-        .start()
-        .await?;
+    let cluster = through(
+        plan(&etcd.url(), 1)?,
+        format!("{},{}", proxy.listen, silent.listen),
+    )
+    .start()
+    .await?;
     let caller = cluster.commits(&Transfer::new(MARKED, 100).completed()).await?;
     let (repeats, late) = (proxy.state.borrow().arrived, silent.state.borrow().arrived);
     ensure!(
@@ -208,7 +216,7 @@ async fn h4_a_write_whose_answer_is_lost_lands_once_and_waits_for_no_silent_memb
 async fn h6_a_former_owner_whose_clock_stood_still_answers_nothing() -> Result<()> {
     let etcd = Etcd::start(1, "").await?;
     let proxy = Proxy::start(&etcd).await?;
-    let cluster = through(plan(&etcd, 2)?, proxy.listen).start().await?;
+    let cluster = through(plan(&etcd.url(), 2)?, proxy.listen).start().await?;
     proxy.state.send_modify(|state| state.holds = true);
     end_lease(&etcd)?;
     let asked = tokio::spawn(ask(cluster.coordinator.launch().channel().await?));
@@ -225,7 +233,7 @@ async fn h6_a_former_owner_whose_clock_stood_still_answers_nothing() -> Result<(
 async fn h6_calls_that_come_together_share_a_read() -> Result<()> {
     let etcd = Etcd::start(1, "").await?;
     let proxy = Proxy::start(&etcd).await?;
-    let cluster = through(plan(&etcd, 1)?, proxy.listen).start().await?;
+    let cluster = through(plan(&etcd.url(), 1)?, proxy.listen).start().await?;
     let channel = cluster.coordinator.launch().channel().await?;
     let reads = async |calls| {
         let before = proxy.state.borrow().reads;

@@ -66,7 +66,7 @@ async fn the_largest_rounds_fit_the_smallest_limits_and_smaller_limits_are_refus
     let mut etcd = Etcd::start(1, "--max-request-bytes 1048576 --max-txn-ops 3").await?;
     let line = Proxy::start(etcd.addresses()[0]).await?;
     line.cut(Cut::Slow);
-    let plan = plan(&etcd, 1)?.set("etcd.url", line.url().replace("http", "etcd"));
+    let plan = plan(&etcd.url(), 1)?.set("etcd.url", line.url().replace("http", "etcd"));
     let mut cluster = plan.set("log.checkpoint_records", 20).start().await?;
     ensure!(
         line.passed().1 < 1 << 20,
@@ -98,7 +98,7 @@ async fn the_largest_rounds_fit_the_smallest_limits_and_smaller_limits_are_refus
 #[tokio::test]
 async fn work_goes_on_after_a_quota_alarm_and_a_compaction_by_somebody_else() -> Result<()> {
     let etcd = Etcd::start(1, "--quota-backend-bytes 2000000").await?;
-    let mut cluster = plan(&etcd, 2)?
+    let mut cluster = plan(&etcd.url(), 2)?
         .set("etcd.lease_ms", SHORT_LEASE_MS)
         .start()
         .await?;
@@ -129,7 +129,10 @@ async fn work_goes_on_after_a_quota_alarm_and_a_compaction_by_somebody_else() ->
 #[tokio::test]
 async fn h7_etcd_keeps_what_too_few_disks_have_and_stays_bounded() -> Result<()> {
     let etcd = Etcd::start(1, "").await?;
-    let cluster = plan(&etcd, 1)?.set("etcd.keep_bytes", KEEP_BYTES).start().await?;
+    let cluster = plan(&etcd.url(), 1)?
+        .set("etcd.keep_bytes", KEEP_BYTES)
+        .start()
+        .await?;
     // The last of them may be refused already.
     let _ = fill(&cluster, "T", 33).await;
     eventually(async || cluster.covenant("status").await?.prints(&["ETCD_FULL"])).await?;
@@ -150,7 +153,7 @@ async fn h7_etcd_keeps_what_too_few_disks_have_and_stays_bounded() -> Result<()>
 #[tokio::test]
 async fn a_new_standby_saves_the_log_of_a_lone_owner_whose_directory_is_deleted() -> Result<()> {
     let etcd = Etcd::start(1, "").await?;
-    let plan = plan(&etcd, 1)?.set("etcd.keep_bytes", KEEP_BYTES);
+    let plan = plan(&etcd.url(), 1)?.set("etcd.keep_bytes", KEEP_BYTES);
     let mut cluster = plan.set("etcd.copies", 1).start().await?;
     for prefix in "K L M N O P Q R S T".split(' ') {
         eventually(async || fill(&cluster, prefix, 10).await).await?;
@@ -223,7 +226,7 @@ async fn a_wiped_member_is_killed_while_it_copies_a_replica_and_later_knows_ever
 #[tokio::test]
 async fn h8_a_restored_snapshot_and_an_emptied_etcd_are_refused() -> Result<()> {
     let mut etcd = Etcd::start(1, "").await?;
-    let mut cluster = plan(&etcd, 2)?.start().await?;
+    let mut cluster = plan(&etcd.url(), 2)?.start().await?;
     cluster.member(1).kill()?;
     let snapshot = cluster.directory().join("snapshot");
     etcd.ctl("snapshot save").arg(&snapshot).exits(0).await?;
@@ -270,7 +273,7 @@ async fn a_user_with_rights_only_to_the_prefix_signs_in_again_when_its_token_exp
     set_up
         .split(',')
         .try_for_each(|line| etcd.ctl(line).output().map(drop))?;
-    let plan = plan(&etcd, 1)?
+    let plan = plan(&etcd.url(), 1)?
         .set("etcd.user", "app")
         .set("etcd.password_file", password.display());
     plan.coordinator
@@ -301,7 +304,7 @@ async fn etcd_may_ask_for_a_client_certificate_of_its_own_authority() -> Result<
     );
     let (etcd, anonymous) = (Etcd::start(1, &flags).await?, scratch()?);
     fs::copy(directory.path().join("ca.crt"), anonymous.path().join("ca.crt"))?;
-    let plan = plan(&etcd, 1)?.set("etcd.tls_dir", anonymous.path().display());
+    let plan = plan(&etcd.url(), 1)?.set("etcd.tls_dir", anonymous.path().display());
     plan.coordinator
         .spawn()?
         .says(&["ETCD_UNAVAILABLE", "etcd.tls_dir"])

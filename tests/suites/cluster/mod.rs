@@ -1,4 +1,4 @@
-//! Coordinators that share a log on a real etcd.
+//! Coordinators that share a log on a real etcd, or in a real PostgreSQL.
 
 mod copy;
 mod doubts;
@@ -9,6 +9,7 @@ mod images;
 mod late_calls;
 mod limits;
 mod operators;
+mod postgres;
 mod presumed_commit;
 mod space;
 mod take_over;

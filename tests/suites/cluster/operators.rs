@@ -1,13 +1,13 @@
 //! Checks what operators see of a cluster, and the hand-over.
 
-use covenant_tests::etcd::Etcd;
 use covenant_tests::prelude::*;
 use covenant_tests::relay::{event, publish};
+use covenant_tests::store::Store;
 
 #[tokio::test]
 async fn an_operator_hands_over_once_and_sees_the_cluster_also_without_an_owner() -> Result<()> {
-    let mut etcd = Etcd::start(1, "").await?;
-    let mut plan = Plan::new()?.on_etcd(&etcd, 2)?;
+    let mut store = Store::start().await?;
+    let mut plan = Plan::new()?.sharing(&store.url(), 2)?;
     plan.coordinator = plan.coordinator.watched()?;
     let mut cluster = plan.start().await?;
     cluster.complete().await?;
@@ -50,11 +50,11 @@ async fn an_operator_hands_over_once_and_sees_the_cluster_also_without_an_owner(
         .exits(0)
         .await?
         .prints(&["c2", "OWNER"])?;
-    etcd.kill(0);
+    store.kill().await?;
     eventually(async || {
         contains(
             cluster.json(1, "cluster list").await?.text("problem")?,
-            &["ETCD_UNAVAILABLE"],
+            &[store.unavailable()],
         )
     })
     .await
@@ -62,8 +62,8 @@ async fn an_operator_hands_over_once_and_sees_the_cluster_also_without_an_owner(
 
 #[tokio::test]
 async fn with_tls_an_operator_lists_and_hands_over_while_a_tail_and_a_watch_go_on() -> Result<()> {
-    let etcd = Etcd::start(1, "").await?;
-    let cluster = Plan::new()?.with_tls()?.on_etcd(&etcd, 2)?.start().await?;
+    let store = Store::start().await?;
+    let cluster = Plan::new()?.with_tls()?.sharing(&store.url(), 2)?.start().await?;
     let tail = cluster.covenant("event tail -f -o jsonl").spawn()?;
     let mut watch = cluster.covenant("tx watch after -o jsonl").spawn()?;
     contains(&watch.first_line(WAIT_LIMIT).await?, &["NOT_FOUND"])?;

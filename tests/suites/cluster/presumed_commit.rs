@@ -3,14 +3,14 @@
 //! `take_over.rs` has more crash points, with both ledgers running and a standby that starts after the crash.
 
 use covenant_client::Presumption;
-use covenant_tests::etcd::Etcd;
 use covenant_tests::prelude::*;
+use covenant_tests::store::Store;
 
-use super::take_over::{LONG_LEASE_MS, end_lease};
+use super::take_over::LONG_LEASE_MS;
 
 /// Lets the owner die at `point` while both ledgers are prepared. Returns when the other coordinator has taken over and
 /// ledger A has learnt the outcome. Ledger B is down.
-async fn take_over_at(cluster: &mut Cluster, etcd: &Etcd, sent: &Transfer, point: &str) -> Result<()> {
+async fn take_over_at(cluster: &mut Cluster, store: &Store, sent: &Transfer, point: &str) -> Result<()> {
     let owner = cluster.complete().await?;
     cluster.wait_joined().await?;
     let call = cluster.send(sent.transaction());
@@ -23,7 +23,7 @@ async fn take_over_at(cluster: &mut Cluster, etcd: &Etcd, sent: &Transfer, point
         );
     }
     cluster.ledger_b.kill()?;
-    end_lease(etcd)?;
+    store.end_lease()?;
     ensure!(cluster.owner().await? == 1 - owner);
     eventually(async || {
         ensure!(cluster.ledger(Who::LedgerA).await?.holds.is_empty());
@@ -34,10 +34,10 @@ async fn take_over_at(cluster: &mut Cluster, etcd: &Etcd, sent: &Transfer, point
 
 #[tokio::test]
 async fn a_takeover_aborts_before_the_decision_and_commits_after_it() -> Result<()> {
-    let etcd = Etcd::start(1, "").await?;
+    let store = Store::start().await?;
     let mut plan = Plan::new()?
         .with_tls()?
-        .on_etcd(&etcd, 2)?
+        .sharing(&store.url(), 2)?
         .set("etcd.lease_ms", LONG_LEASE_MS)
         .set("etcd.wait_for_lease", true);
     plan.others[0] = plan.others[0]
@@ -53,7 +53,7 @@ async fn a_takeover_aborts_before_the_decision_and_commits_after_it() -> Result<
         [("undecided", 1), ("decided", 20)].map(|(id, amount)| Transfer::new(id, amount).within(WAIT_LIMIT));
 
     // Without the record from before PREPARE, the new owner would presume that this one has committed.
-    take_over_at(&mut cluster, &etcd, &undecided, "c.votes.all").await?;
+    take_over_at(&mut cluster, &store, &undecided, "c.votes.all").await?;
     let kept = [("covenant_unacknowledged_aborts", 1.0)];
     eventually(async || cluster.others[0].samples().await?.are(&kept)).await?;
     cluster.ledger_b.restart().await?;
@@ -61,7 +61,7 @@ async fn a_takeover_aborts_before_the_decision_and_commits_after_it() -> Result<
     ensure!(cluster.check(&[]).await?.account("bob")?.posted == 0);
 
     cluster.coordinator.restart().await?;
-    take_over_at(&mut cluster, &etcd, &decided, "c.commit.forced").await?;
+    take_over_at(&mut cluster, &store, &decided, "c.commit.forced").await?;
     cluster.ledger_b.restart().await?;
     cluster.wait_joined().await?;
     ensure!(cluster.check(&[]).await?.account("bob")?.posted == 20);

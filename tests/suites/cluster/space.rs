@@ -30,7 +30,7 @@ fn as_prescribed(etcd: &Etcd, directory: &Path) -> Result<Plan> {
     for user in ["root", "covenant"] {
         fs::write(directory.join(format!("{user}.password")), format!("{user}\n"))?;
     }
-    let mut plan = plan(etcd, 2)?;
+    let mut plan = plan(&etcd.url(), 2)?;
     for (key, value) in prescribed("toml")?
         .lines()
         .filter_map(|line| line.split_once(" = "))
@@ -157,7 +157,7 @@ async fn a_user_who_may_not_compact_is_told_so_at_the_start_and_in_the_status() 
 #[tokio::test]
 async fn a_filling_etcd_is_reported_and_then_refuses_work_and_the_log_keeps_its_owner() -> Result<()> {
     let etcd = Etcd::start(1, &format!("--quota-backend-bytes {QUOTA_BYTES}")).await?;
-    let mut plan = plan(&etcd, 2)?.set("etcd.lease_ms", SHORT_LEASE_MS);
+    let mut plan = plan(&etcd.url(), 2)?.set("etcd.lease_ms", SHORT_LEASE_MS);
     plan.coordinator = plan.coordinator.watched()?;
     let plan = plan
         .set("etcd.compact", false)
@@ -201,7 +201,7 @@ async fn a_filling_etcd_is_reported_and_then_refuses_work_and_the_log_keeps_its_
 #[tokio::test]
 async fn an_owner_that_may_compact_does_so_at_once_when_space_is_short() -> Result<()> {
     let etcd = Etcd::start(1, &format!("--quota-backend-bytes {QUOTA_BYTES}")).await?;
-    let cluster = plan(&etcd, 1)?
+    let cluster = plan(&etcd.url(), 1)?
         .set("etcd.quota_bytes", QUOTA_BYTES)
         .start()
         .await?;

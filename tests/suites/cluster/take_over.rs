@@ -9,22 +9,18 @@ use covenant_tests::load::Load;
 use covenant_tests::prelude::*;
 use covenant_tests::relay::{event, publish};
 use covenant_tests::rogue::{Rogue, message, only_rogue};
+use covenant_tests::store::Store;
 
 /// No test waits for this one, and no busy machine uses it up.
 pub(crate) const LONG_LEASE_MS: u64 = 600_000;
 pub(crate) const SHORT_LEASE_MS: u64 = 4_000;
 
 /// A killed owner keeps the log until its lease ends, so that a test chooses the moment of the takeover.
-pub(crate) fn plan(etcd: &Etcd, coordinators: usize) -> Result<Plan> {
+pub(crate) fn plan(url: &str, coordinators: usize) -> Result<Plan> {
     Ok(Plan::new()?
-        .on_etcd(etcd, coordinators)?
+        .sharing(url, coordinators)?
         .set("etcd.lease_ms", LONG_LEASE_MS)
         .set("etcd.wait_for_lease", true))
-}
-
-/// Lets a standby take over at once.
-pub(crate) fn end_lease(etcd: &Etcd) -> Result<()> {
-    etcd.ctl("del /covenant/state:owner").output().map(drop)
 }
 
 /// Asks one server about the transaction T; NOT_FOUND is a successful answer.
@@ -41,8 +37,8 @@ pub(crate) async fn ask(channel: tonic::transport::Channel) -> Result<()> {
 
 #[tokio::test]
 async fn h5_a_paused_owner_wakes_up_and_says_neither_not_found_nor_abort() -> Result<()> {
-    let etcd = Etcd::start(1, "").await?;
-    let mut cluster = plan(&etcd, 2)?
+    let store = Store::start().await?;
+    let mut cluster = plan(&store.url(), 2)?
         .set("etcd.lease_ms", SHORT_LEASE_MS)
         .start()
         .await?;
@@ -72,7 +68,7 @@ async fn h5_a_paused_owner_wakes_up_and_says_neither_not_found_nor_abort() -> Re
 
 #[tokio::test]
 async fn two_coordinators_take_over_from_each_other_at_every_crash_point_of_a_transfer() -> Result<()> {
-    // Unlike a directory, etcd has nothing of a record that was only appended.
+    // Unlike a directory, a store has nothing of a record that was only appended.
     let points = [
         ("c.execute.received", "NOT_FOUND"),
         ("c.prepare.sent_some", "NOT_FOUND"),
@@ -96,8 +92,8 @@ async fn two_coordinators_take_over_from_each_other_at_every_crash_point_of_a_tr
     let points = points.map(|(point, outcome)| (point, outcome, Presumption::Abort));
     let presuming_commit = presuming_commit.map(|(point, outcome)| (point, outcome, Presumption::Commit));
     let points = points.into_iter().chain(presuming_commit);
-    let etcd = Etcd::start(1, "").await?;
-    let (mut cluster, mut callers) = (plan(&etcd, 2)?.start().await?, Vec::new());
+    let store = Store::start().await?;
+    let (mut cluster, mut callers) = (plan(&store.url(), 2)?.start().await?, Vec::new());
     cluster.member(1).kill()?;
     cluster.member(0).kill()?;
     let mut last = None::<(Transfer, &str)>;
@@ -108,7 +104,7 @@ async fn two_coordinators_take_over_from_each_other_at_every_crash_point_of_a_tr
         });
         member.respawn_as(&armed)?;
         member.wait_ready().await?;
-        end_lease(&etcd)?;
+        store.end_lease()?;
         cluster.wait_joined().await?;
         if let Some((sent, outcome)) = last.take() {
             cluster.check(&callers).await?;
@@ -138,8 +134,8 @@ async fn two_coordinators_take_over_from_each_other_at_every_crash_point_of_a_tr
 
 #[tokio::test]
 async fn everything_survives_a_crash_inside_a_checkpoint_and_a_stop_waits_for_no_lease() -> Result<()> {
-    let etcd = Etcd::start(1, "").await?;
-    let plan = plan(&etcd, 2)?.set("log.checkpoint_records", 60);
+    let store = Store::start().await?;
+    let plan = plan(&store.url(), 2)?.set("log.checkpoint_records", 60);
     let mut cluster = plan
         .crash_at(Who::Coordinator, "c.checkpoint.mid")
         .start()
@@ -190,7 +186,7 @@ async fn everything_survives_a_crash_inside_a_checkpoint_and_a_stop_waits_for_no
     cluster.coordinator.died_at("c.checkpoint.mid").await?;
     cluster.coordinator.restart().await?;
     cluster.coordinator.process().pause()?;
-    end_lease(&etcd)?;
+    store.end_lease()?;
     ensure!(cluster.owner().await? == 1);
     cluster.coordinator.process().go_on()?;
     load.advance(80).await?;

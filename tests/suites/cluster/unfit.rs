@@ -4,22 +4,22 @@ use std::sync::{Arc, Mutex};
 
 use covenant_cluster::{About, Member, Replica, Settings};
 use covenant_journal::{Batch, Image, ImageError, Key, MemoryImage, Scan, Space};
-use covenant_tests::etcd::Etcd;
 use covenant_tests::faults::{disk::Disk, private};
 use covenant_tests::prelude::*;
+use covenant_tests::store::Store;
 
 #[tokio::test]
 async fn nobody_creates_a_log_without_init() -> Result<()> {
-    let (etcd, directory) = (Etcd::start(1, "").await?, scratch()?);
+    let (store, directory) = (Store::start().await?, scratch()?);
     let serve = |more: &str| {
-        covenant(format!("serve --listen 127.0.0.1:0 --log {} {more}", etcd.url()))
+        covenant(format!("serve --listen 127.0.0.1:0 --log {} {more}", store.url()))
             .dir(&directory)
             .spawn()
     };
     let mut waiting = serve("--data-dir a")?;
     waiting.says(&["NO_LOG", "--init"]).await?;
-    assert_eq!(etcd.ctl("get --prefix /").exits(0).await?.stdout, "");
-    let mistyped = covenant(format!("log copy --from {} --to log.bak --yes", etcd.url()));
+    ensure!(store.is_empty()?);
+    let mistyped = covenant(format!("log copy --from {} --to log.bak --yes", store.url()));
     mistyped.dir(&directory).exits(2).await?.says(&[".backup"])?;
     let _first = serve("--data-dir b --init")?;
     contains(
@@ -33,17 +33,17 @@ async fn an_owner_with_a_full_disk_hands_over_as_root() -> Result<()> {
     if private::ran_in_child(false)? {
         return Ok(());
     }
-    let (etcd, directory) = (Etcd::start(1, "").await?, scratch()?);
+    let (store, directory) = (Store::start().await?, scratch()?);
     let disk = Disk::mount(directory.path(), "coordinator")?;
-    let on_etcd = |path: &std::path::Path| {
+    let shared = |path: &std::path::Path| {
         Launch::coordinator(&path.join("data")).map(|launch| {
             launch
                 .argument("--init")
-                .argument(format!("--log={}", etcd.url()))
+                .argument(format!("--log={}", store.url()))
         })
     };
-    let full = on_etcd(disk.path())?.start().await?;
-    let other = on_etcd(directory.path())?.start().await?;
+    let full = shared(disk.path())?.start().await?;
+    let other = shared(directory.path())?.start().await?;
     disk.fill_but(48 << 20)?;
     covenant_tests::etcd::owner(&[other.launch()]).await?;
     eventually(async || contains(&full.launch().cluster().await?.problem, &["DISK_FULL"])).await
@@ -51,8 +51,8 @@ async fn an_owner_with_a_full_disk_hands_over_as_root() -> Result<()> {
 
 #[tokio::test]
 async fn an_owner_or_a_standby_whose_directory_is_deleted_leaves() -> Result<()> {
-    let etcd = Etcd::start(1, "").await?;
-    let mut cluster = super::take_over::plan(&etcd, 3)?.start().await?;
+    let store = Store::start().await?;
+    let mut cluster = super::take_over::plan(&store.url(), 3)?.start().await?;
     cluster.commits(&Transfer::new("T", 1)).await?;
     ensure!(cluster.complete().await? == 0);
     for number in [2, 0] {
@@ -69,8 +69,8 @@ async fn an_owner_or_a_standby_whose_directory_is_deleted_leaves() -> Result<()>
 #[tokio::test]
 async fn a_coordinator_whose_certificate_lapses_is_named_gives_the_log_away_and_does_not_take_it()
 -> Result<()> {
-    let etcd = Etcd::start(1, "").await?;
-    let mut plan = Plan::new()?.with_tls()?.on_etcd(&etcd, 3)?;
+    let store = Store::start().await?;
+    let mut plan = Plan::new()?.with_tls()?.sharing(&store.url(), 3)?;
     let (pki, admin) = (plan.pki(), plan.pki().of("operator admin"));
     for (other, name) in plan.others.iter_mut().zip(["c2 --lifetime 1h", "c3"]) {
         *other = other
@@ -97,8 +97,8 @@ async fn a_coordinator_whose_certificate_lapses_is_named_gives_the_log_away_and_
 
 #[tokio::test]
 async fn a_stop_that_nobody_follows_lists_what_is_unfinished() -> Result<()> {
-    let etcd = Etcd::start(1, "").await?;
-    let mut cluster = Plan::new()?.on_etcd(&etcd, 2)?.start().await?;
+    let store = Store::start().await?;
+    let mut cluster = Plan::new()?.sharing(&store.url(), 2)?.start().await?;
     let owner = cluster.complete().await?;
     cluster.ledger_b.kill()?;
     let _caller = covenant(format!(
@@ -149,8 +149,8 @@ impl Image for Hanging {
 
 #[tokio::test]
 async fn an_owner_whose_disk_hangs_loses_the_log() -> Result<()> {
-    let (etcd, mut settings) = (Etcd::start(1, "").await?, Settings::default());
-    (settings.url, settings.create) = (etcd.url(), true);
+    let (store, mut settings) = (Store::start().await?, Settings::default());
+    (settings.url, settings.create) = (store.url(), true);
     let join = move |port: u16, disk| {
         let about = About {
             name: "c".into(),
@@ -177,12 +177,9 @@ async fn an_owner_whose_disk_hangs_loses_the_log() -> Result<()> {
 
 #[tokio::test]
 async fn a_newcomer_gets_past_a_deleted_batch_and_says_when_its_address_is_taken() -> Result<()> {
-    let etcd = Etcd::start(1, "").await?;
-    let mut cluster = Plan::new()?.on_etcd(&etcd, 1)?.start().await?;
-    etcd.ctl("del /covenant/batch:00000000000000000000")
-        .exits(0)
-        .await?
-        .prints(&["1"])?;
+    let store = Store::start().await?;
+    let mut cluster = Plan::new()?.sharing(&store.url(), 1)?.start().await?;
+    store.delete_batch(0)?;
     let first = cluster.member(0).launch().clone();
     let second = first.sibling("c2")?.start().await?;
     cluster.commits(&Transfer::new("T", 1)).await?;

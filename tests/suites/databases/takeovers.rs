@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use covenant_client::Client;
 use covenant_tests::databases::{Database, Kind, Manual, PASSWORD, Setup, describe};
-use covenant_tests::etcd::{Etcd, complete};
+use covenant_tests::etcd::complete;
 use covenant_tests::faults::proxy::{Chunk, Proxy};
 use covenant_tests::prelude::*;
+use covenant_tests::store::Store;
 use tokio::sync::watch;
 
 fn table(database: &Database, name: &str) -> String {
@@ -132,10 +133,10 @@ async fn basic_a25_a_vanished_agent_keeps_no_lock_and_any_other_session_is_named
 #[tokio::test]
 async fn h10_a_standby_says_what_it_lacks_goes_last_and_gets_the_log_only_by_force_or_need() -> Result<()> {
     let (setup, directory) = (Setup::default(), scratch()?);
-    let (etcd, (orders, stock)) = tokio::try_join!(Etcd::start(1, ""), setup.servers())?;
+    let (store, (orders, stock)) = tokio::try_join!(Store::start(), setup.servers())?;
     let (empty, forgotten) = (orders.another("empty").await?, orders.another("forgotten").await?);
     let bare = Launch::coordinator(&directory.path().join("c1"))?.argument("--init");
-    let bare = bare.argument(format!("--log={}", etcd.url()));
+    let bare = bare.argument(format!("--log={}", store.url()));
     let whole = [&orders, &stock, &forgotten]
         .into_iter()
         .fold(bare.clone(), Launch::with_database);
@@ -196,10 +197,10 @@ async fn h10_a_standby_says_what_it_lacks_goes_last_and_gets_the_log_only_by_for
 
 #[tokio::test]
 async fn h10_a_standby_reaches_a_database_past_a_silent_host_and_under_a_lock() -> Result<()> {
-    let (etcd, orders) = tokio::try_join!(Etcd::start(1, ""), Database::postgres("orders", &[]))?;
+    let (store, orders) = tokio::try_join!(Store::start(), Database::postgres("orders", &[]))?;
     let (directory, silent) = (scratch()?, std::net::TcpListener::bind("127.0.0.1:0")?);
     let bare = Launch::coordinator(&directory.path().join("c1"))?.argument("--init");
-    let bare = bare.argument(format!("--log={}", etcd.url()));
+    let bare = bare.argument(format!("--log={}", store.url()));
     let c1 = bare.clone().with_database(&orders).start().await?;
     eventually(async || c1.json(1, "status").await?.has("joined=1")).await?;
     let mut gate = orders.session().await?;

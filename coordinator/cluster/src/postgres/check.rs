@@ -4,7 +4,8 @@ use super::Postgres;
 use crate::Error;
 
 /// Each row is a reason to refuse the server. Writes set `synchronous_commit` themselves.
-const UNSAFE_SETTINGS: &str = "SELECT format('%s is off, so a crash of its host can lose commits; turn it on', name) \
+const UNSAFE_SETTINGS: &str = "SELECT format('%s is off, so a crash of its host can lose commits; turn it on, or add \
+    durable_storage=true to the URL if the storage keeps commits by other means', name) \
     FROM pg_settings WHERE name IN ('fsync', 'full_page_writes') AND setting = 'off'";
 
 const UNLOGGED: &str = "SELECT format('a crash empties the table %1$s; run ALTER TABLE %1$s SET LOGGED', oid::regclass) \

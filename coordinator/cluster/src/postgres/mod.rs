@@ -176,16 +176,25 @@ impl Sessions {
             Some(connection) => connection,
             None => self.hosts.connect().await.map_err(|why| why.to_string())?,
         };
+        let host = self.hosts.last_good();
         let cancelled = self.hosts.cancelled_waits();
         let before = cancelled.load(Ordering::SeqCst);
+        // A primary that was replaced may still accept logins, while none of its commits ends.
         let late = |_| {
+            self.hosts.try_after(host);
             format!(
                 "it did not answer within {CALL_TIMEOUT:?}: it hangs, or a commit waits for a synchronous standby; look at \
                  pg_stat_activity and pg_stat_replication"
             )
         };
         let (result, connection) = timeout(CALL_TIMEOUT, work(connection)).await.map_err(late)?;
-        let answer = result.map_err(|error| said(&error))?;
+        let answer = result.map_err(|error| {
+            if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) {
+                self.hosts.try_after(host);
+                return "an earlier commit has not ended; look for the wait event SyncRep in pg_stat_activity".to_owned();
+            }
+            said(&error)
+        })?;
         if cancelled.load(Ordering::SeqCst) != before {
             return Err("a commit's wait for the synchronous standbys was cancelled".to_owned());
         }

@@ -14,9 +14,10 @@ use tokio_postgres::SimpleQueryMessage;
 use crate::Error;
 use crate::store::{Answer, Place, Request};
 
-/// The lock's timeout is below that of a call, so that no session waits for a client that has given up.
-const BEGIN: &str =
-    "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL synchronous_commit = on; SET LOCAL lock_timeout = '4s'";
+/// A cancelled wait for a standby shows only as a warning, which the login's settings could suppress. The lock's timeout
+/// is below that of a call, so that no session waits for a client that has given up.
+const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL synchronous_commit = on; \
+    SET LOCAL client_min_messages = warning; SET LOCAL lock_timeout = '4s'";
 
 pub(super) fn query(request: &Request) -> String {
     let batches = request.read_batches.clone().unwrap_or_default();
@@ -70,17 +71,13 @@ fn arguments(request: &Request) -> String {
         all.push(format!("batch_at => {offset}, new_batch => {}", bytea(batch)));
     }
     if let Some((trim, fold)) = request.trim.as_ref().zip(request.fold.as_ref()) {
-        let texts = |(key, value): &(Vec<u8>, Option<Vec<u8>>)| {
-            (bytea(key), value.as_deref().map_or("NULL".into(), bytea))
-        };
-        let (keys, values): (Vec<_>, Vec<_>) = fold.values.iter().map(texts).unzip();
         all.push(format!(
-            "reaches => {}, trim_from => {}, trim_to => {}, fold_keys => ARRAY[{}]::bytea[], fold_values => ARRAY[{}]::bytea[]",
+            "reaches => {}, trim_from => {}, trim_to => {}, fold_keys => {}, fold_values => {}",
             fold.whole_at,
             trim.start,
             trim.end,
-            keys.join(","),
-            values.join(",")
+            array(fold.values.iter().map(|(key, _)| Some(&key[..]))),
+            array(fold.values.iter().map(|(_, value)| value.as_deref()))
         ));
     }
     all.join(", ")
@@ -105,6 +102,13 @@ fn literal(text: &str) -> String {
 
 fn bytea(bytes: &[u8]) -> String {
     format!(r"E'\\x{}'", HEXLOWER.encode(bytes))
+}
+
+/// One constant, because `pg_stat_statements` keeps an entry for each length of an `ARRAY[…]`.
+fn array<'a>(items: impl Iterator<Item = Option<&'a [u8]>>) -> String {
+    let item =
+        |bytes: Option<_>| bytes.map_or("NULL".into(), |bytes| format!(r"\\\\x{}", HEXLOWER.encode(bytes)));
+    format!("E'{{{}}}'", Vec::from_iter(items.map(item)).join(","))
 }
 
 #[derive(Deserialize)]

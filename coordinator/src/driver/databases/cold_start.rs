@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use covenant_agent::{BranchId, Undecided, Verdict};
 use covenant_rules::coordinator::Execute;
-use covenant_rules::{Lineage, Name, TransactionId, UnixMillis};
+use covenant_rules::{Lineage, Name, TransactionId, UnixMillis, Xid};
 use tonic::{Code, Status};
 
 use crate::driver::Driver;
@@ -36,14 +36,36 @@ impl Driver {
             .collect()
     }
 
+    fn runs_agent_of(&self, name: &Name) -> bool {
+        let leadership = self.lifecycle.leadership.as_ref();
+        leadership.is_some_and(|it| it.member().database_names().contains(&name.to_string()))
+    }
+
+    /// An agent has begun to join. A name that is not awaited could only fill the memory.
     pub(crate) fn expect_proofs(&mut self, name: &Name) {
-        // Any other name could only fill the memory. Its proofs are looked at all the same.
-        let is_own = |it: &std::sync::Arc<covenant_cluster::Tenure>| {
-            it.member().database_names().contains(&name.to_string())
-        };
-        if self.identity(name).is_some() || self.lifecycle.leadership.as_ref().is_some_and(is_own) {
+        if self.is_unchecked() && (self.identity(name).is_some() || self.runs_agent_of(name)) {
             self.databases.asked.note_agent(name);
         }
+    }
+
+    pub(in crate::driver) fn before_hello(&mut self, name: &Name) {
+        if self.runs_agent_of(name) {
+            self.databases.asked.note_agent(name);
+        }
+        // What this start has appended must not hide the position of any participant (A13).
+        self.databases.losses.lost_tail.note_agent(&self.machine, name);
+    }
+
+    pub(in crate::driver) fn after_hello(&mut self, name: &Name) {
+        if self.identity(name).is_some() || self.runs_agent_of(name) {
+            self.databases.asked.note_hello(name);
+        }
+        self.databases.losses.lost_tail.forget_unexplained_proof(name);
+    }
+
+    /// Whether the abort of an attempt without a record cannot be presumed yet (Q7).
+    pub(in crate::driver) fn may_have_lost(&self, xid: Xid) -> bool {
+        xid.incarnation != self.machine.incarnation() && self.wait_for_proofs().is_err()
     }
 
     /// Why fences wait, if they do.

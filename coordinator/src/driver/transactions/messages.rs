@@ -20,9 +20,12 @@ impl Driver {
         match input {
             FromSession::Joined(joined) => {
                 let (mut hello, state) = *joined;
+                let asked = (self.is_unchecked() && self.machine.is_serving()).then(|| hello.name.clone());
+                asked.iter().for_each(|name| self.before_hello(name));
                 self.databases.losses.lost_tail.expose(&self.machine, &mut hello);
                 self.sessions.open.insert(session, state);
                 self.step(Event::Joined { session, hello });
+                asked.iter().for_each(|name| self.after_hello(name));
             }
             FromSession::Frame(messages, released) => {
                 self.read_clocks();
@@ -54,6 +57,10 @@ impl Driver {
         let mut known = None;
         if let Some(xid) = self.machine.wants_archive(&message) {
             known = self.check_lookup(self.transactions.archive.by_xid(xid))?;
+            // The participant asks again.
+            if known.is_none() && matches!(message, ToCoordinator::Inquire(_)) && self.may_have_lost(xid) {
+                return Ok(());
+            }
             if known.is_none()
                 && let Some(inquirer) = self.sessions.open.get(&session)
             {
@@ -132,7 +139,6 @@ impl Driver {
             tracing::info!(participant = %session.name, session = id, held_back, "joined");
         }
         self.databases.losses.lost_tail.note_welcome(&session.name);
-        self.databases.asked.note_welcome(&session.name);
         self.operators.tally.failures.note_session(&session.name);
         session.send_queue.welcome(frame::welcome(&frame::Welcome {
             version: session.version,

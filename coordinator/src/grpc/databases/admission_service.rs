@@ -120,6 +120,7 @@ impl AdmissionApi {
         }
         let reported = (logs.into_iter().map(remains).collect::<Result<_, _>>()?, evidence);
         let take = move |driver: &mut Driver| {
+            driver.expect_proofs(&name);
             let records = driver
                 .step_losses(|losses, driver| losses.other_logs(driver.facts(), &name, reported, first));
             let records = records

@@ -75,9 +75,7 @@ impl AgentService for AgentApi {
                 .lost_tail
                 .note_agent(&driver.machine, &name);
             let is_unchecked = driver.is_unchecked();
-            if is_unchecked {
-                driver.expect_proofs(&name);
-            }
+            driver.expect_proofs(&name);
             let (machine, sessions) = (&driver.machine, &driver.sessions.open);
             let former = machine.durable_state().former.iter();
             let joined = driver.is_connected(&name) || sessions.values().any(|session| session.name == name);

@@ -189,7 +189,8 @@ fn check_orphan(id: &XaId) -> Result<(), Status> {
 
 /// An operator may decide only what the coordinator never will.
 fn check_undecided(verdict: Verdict, is_own_log: bool) -> Result<(), Status> {
-    let pending = "its transaction is not decided yet; wait for its deadline, after which it is aborted";
+    let pending = "its transaction is not decided yet; wait for its deadline, after which it is aborted unless \
+        `covenant status` shows FENCES_WAIT";
     let (reason, why) = match verdict {
         Verdict::Commit(_) => (
             "COORDINATOR_SAYS_COMMIT",

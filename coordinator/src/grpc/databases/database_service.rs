@@ -169,9 +169,13 @@ fn release(driver: &mut Driver, lists: Vec<(Name, Vec<BranchId>)>) -> Result<(),
     let (log, mut released) = (driver.machine.lineage(), Vec::new());
     for (name, list) in lists.into_iter().filter(|(_, list)| list[0].log == log) {
         let (view, tag) = (driver.transaction_of(&list[0])?.view, Tag::of(name.as_str()));
+        let may_be_lost = driver
+            .check_may_abort(&list[0].transaction_id, Some(list[0].created))
+            .is_err();
         let mut xa_ids = Vec::new();
         for branch in list {
             match Verdict::of_listed(&branch, &view, &name) {
+                Verdict::Undecided(Undecided::NotFound) if may_be_lost => {}
                 Verdict::Rollback | Verdict::Undecided(Undecided::NotFound) => {
                     xa_ids.push(XaId { branch, tag }.to_string());
                 }

@@ -27,8 +27,12 @@ const SERVER: Both = [
      @@collation_database",
 ];
 
+/// The roles that a dump names. It leaves out the coordinator's log.
 const ROLES: &str = "SELECT DISTINCT pg_get_userbyid(refobjid) FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass \
-    AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
+    AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+    AND objid NOT IN (SELECT oid FROM pg_namespace WHERE nspname = 'covenant_log' \
+    UNION ALL SELECT oid FROM pg_class WHERE relnamespace = to_regnamespace('covenant_log') \
+    UNION ALL SELECT oid FROM pg_proc WHERE pronamespace = to_regnamespace('covenant_log'))";
 
 const NOT_COVERED: Both = [
     "SELECT oid::regclass FROM pg_class WHERE relkind = 'f'",

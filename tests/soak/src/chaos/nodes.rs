@@ -220,7 +220,7 @@ impl Nodes {
         let launch = Launch::coordinator(&data)?.checkpoint_after(CHECKPOINT_RECORDS);
         let (mut lines, mut coordinators) = (Lines::default(), Vec::new());
         if options.etcd {
-            let (replicas, launches) = Replicas::start(&launch, options.lease_ms, None).await?;
+            let (replicas, launches) = Replicas::start(&launch, options, None).await?;
             lines.replicas = Some(replicas);
             for (launch, name) in launches.into_iter().zip(["c1", "c2", "c3"]) {
                 coordinators.push(Node::new(name, place(name)?.0, None, launch, directory)?);

@@ -35,8 +35,9 @@ commands propose. A restored coordinator starts no transaction for a minute. Eac
 
 With --databases the load is a bank on PostgreSQL and MariaDB, and on MySQL too with --mysql-bindir, through two services with
 two replicas each. Services, agents, coordinators and databases are killed and paused at random times and at each step of a
-transaction, and messages are lost, delayed and repeated. Add --etcd for takeovers. A run of 5m must strike before and after
-every step, and a run of 25m with every kind of fault there. The seed also decides whose agent is inside the coordinator.
+transaction, and messages are lost, delayed and repeated. Add --etcd or --log-in-postgres for takeovers. A run of 5m must strike
+before and after every step, and a run of 25m with every kind of fault there.
+The seed also decides whose agent is inside the coordinator.
 
 With --databases --etcd --takeovers, coordinators and etcd use TLS, and the library has its default settings. Events come one at a
 time: the owner is killed, hands over, is frozen or is cut off, and an agent with a standby is killed, frozen or cut off. `status`
@@ -83,16 +84,19 @@ pub struct Options {
     #[arg(long)]
     pub namespaces: bool,
     /// Run three coordinators on etcd, and make them take over from each other.
-    #[arg(long, conflicts_with_all = ["kill", "pause", "cut", "disk_full", "clock", "namespaces"])]
+    #[arg(long, group = "store", conflicts_with_all = ["kill", "pause", "cut", "disk_full", "clock", "namespaces"])]
     pub etcd: bool,
+    /// With --databases, run those three coordinators on a PostgreSQL server instead.
+    #[arg(long, group = "store", requires = "databases")]
+    pub log_in_postgres: bool,
     /// Run a bank on the applications' own SQL instead of the ledgers.
     #[arg(long, conflicts_with_all = ["kill", "pause", "cut", "disk_full", "clock", "namespaces", "restore", "participants", "ledgers", "callers", "margin_ms"])]
     pub databases: bool,
     /// With --databases, cause failovers, restores, lost hosts and clock jumps instead, and repair them as the runbook says.
-    #[arg(long, requires = "databases", conflicts_with = "etcd")]
+    #[arg(long, requires = "databases", conflicts_with = "store")]
     pub accidents: bool,
-    /// With --databases --etcd, replace the owner and an agent this often in each way, and measure the stalls.
-    #[arg(long, value_name = "TIMES", requires_all = ["databases", "etcd"], conflicts_with = "duration", value_parser = RangedU64ValueParser::<usize>::new().range(1..=200))]
+    /// With --databases and a shared log, replace the owner and an agent this often in each way, and measure the stalls.
+    #[arg(long, value_name = "TIMES", requires_all = ["databases", "store"], conflicts_with = "duration", value_parser = RangedU64ValueParser::<usize>::new().range(1..=200))]
     pub takeovers: Option<usize>,
     /// With --databases, also use the MySQL server in this directory.
     #[arg(long, env = "MYSQL_BINDIR", value_name = "DIR")]
@@ -101,7 +105,7 @@ pub struct Options {
     #[arg(long, requires = "databases", default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(..=600_000))]
     pub prepared_margin_ms: u64,
     /// The owner's lease.
-    #[arg(long, requires = "etcd", default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1_000..=30_000))]
+    #[arg(long, requires = "store", default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1_000..=30_000))]
     pub lease_ms: u64,
     /// The run fails if money is held for this much longer than the lease.
     #[arg(long, requires = "etcd", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(..=600_000))]

@@ -1,17 +1,18 @@
 //! An owner and a standby that both have many databases.
 
 use covenant_tests::databases::{PASSWORD, STOCK, USER};
-use covenant_tests::etcd::{Etcd, complete};
+use covenant_tests::etcd::complete;
+use covenant_tests::store::Store;
 
 use super::*;
 use crate::databases::agent::LONG;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a27_h10_a_standby_shows_the_one_database_that_it_has_lost_and_then_takes_all_over() -> Result<()> {
-    let (etcd, server) = tokio::try_join!(Etcd::start(1, ""), Database::mysql(STOCK, &[]))?;
+    let (store, server) = tokio::try_join!(Store::start(), Database::mysql(STOCK, &[]))?;
     let directory = scratch()?;
     let owner = Launch::coordinator(&directory.path().join("c1"))?.argument("--init");
-    let mut owner = owner.argument(format!("--log={}", etcd.url()));
+    let mut owner = owner.argument(format!("--log={}", store.url()));
     let (mut standby, mut all) = (owner.sibling("c2")?, Vec::new());
     let rights = "PROCESS ON *.* TO standby";
     server

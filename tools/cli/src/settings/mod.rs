@@ -112,11 +112,12 @@ impl ConfigArgs {
             .override_config(args.file()?, &environment())
             .inspect(Settings::warn)?
             .config;
-        // The file's login is for one kind of store.
+        // The file's login must not be sent to another store.
         let file = config.etcd.clone();
         url.clone_into(&mut config.etcd.url);
         let has_etcd_login = !file.is_on() && config.etcd.misplaced_key().is_some();
-        if has_etcd_login || (file.is_on() && file.is_postgres() != config.etcd.is_postgres()) {
+        let has_postgres = file.is_postgres() || config.etcd.is_postgres();
+        if has_etcd_login || (file.is_on() && has_postgres && file.url != url) {
             config.etcd = covenant_cluster::Settings::default();
             url.clone_into(&mut config.etcd.url);
         }
@@ -370,6 +371,8 @@ impl Settings {
                 self.set(&key, text, origin)
             };
         }
+        let renamed = |key: &String| Some(format!("cluster.{}", key.strip_prefix("etcd.")?));
+        let keys = [keys.clone(), keys.iter().filter_map(renamed).collect()].concat();
         let Some(meant) = meant_variable(name, &keys) else {
             self.ignored.push(format!("{PREFIX}{name}"));
             return Ok(());

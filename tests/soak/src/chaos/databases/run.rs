@@ -83,7 +83,7 @@ async fn load_and_check(options: &Options, system: &System, directory: &Path) ->
     let mut checks = checker::check(&history, &books, &restarted);
     checks.extend([seen.prepared, seen.recovery, seen.reports, of_faults]);
     checks.extend(options.takeovers.map(|_| takeovers::no_losses(&history)));
-    checks.extend(options.etcd.then(|| Check {
+    checks.extend((options.etcd || options.log_in_postgres).then(|| Check {
         looked_at: takeovers,
         ..claim("takeovers")
     }));

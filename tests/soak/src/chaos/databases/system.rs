@@ -280,10 +280,11 @@ impl System {
             database: None,
             node: None,
         };
-        if options.etcd {
-            let (replicas, launches) = Replicas::start(&launch, options.lease_ms, self.pki.as_ref()).await?;
+        if options.etcd || options.log_in_postgres {
+            let (replicas, launches) = Replicas::start(&launch, options, self.pki.as_ref()).await?;
             for (at, proxy) in replicas.proxies.iter().flat_map(|own| own.iter().enumerate()) {
-                let line = if at == 0 { Line::Coordinator } else { Line::Etcd };
+                let store = if options.etcd { Line::Etcd } else { Line::LogSql };
+                let line = if at == 0 { Line::Coordinator } else { store };
                 proxy.tap(self.trap.at(place(line)));
             }
             (self.urls, self.coordinators) = (replicas.urls(), launches);

@@ -36,7 +36,7 @@ pub(super) enum Step {
     Execute,
     /// The coordinator's PREPARE to an agent in another process. Its response is the vote.
     Vote,
-    /// The COMMIT record on its way to etcd.
+    /// The COMMIT record on its way to the store.
     Decision,
     /// The agent's commit of a branch.
     Commit,
@@ -104,6 +104,8 @@ pub(super) enum Line {
     AgentSql,
     Coordinator,
     Etcd,
+    /// The log's PostgreSQL, which gets each batch in hex digits.
+    LogSql,
 }
 
 /// Where a proxy is.
@@ -144,6 +146,11 @@ struct Armed {
 impl Armed {
     fn springs(&mut self, place: Place, chunk: &Chunk) -> bool {
         let (line, texts) = self.step.signs();
+        let in_hex = String::from_iter(LIST.bytes().map(|byte| format!("{byte:02x}")));
+        let (line, texts) = match (line, place.line) {
+            (Line::Etcd, Line::LogSql) => (Line::LogSql, &[&*in_hex][..]),
+            _ => (line, texts),
+        };
         if line != place.line || place.database.is_some_and(|it| it != self.database) {
             return false;
         }

@@ -45,12 +45,14 @@ fn consequence(doubt: LogDoubt) -> &'static str {
     match doubt {
         LogDoubt::Moved => "this database becomes the only log, and no other copy of it may be used again",
         LogDoubt::WentBack => {
-            "this coordinator's replica replaces the log in the database, which is then SUSPECT"
+            "this coordinator's replica replaces the log in the database and all other replicas, and is then SUSPECT"
         }
         LogDoubt::Unchecked => {
             "ids without an outcome are aborted again, although some databases have not been asked"
         }
-        LogDoubt::None | LogDoubt::Unspecified => "there is nothing to accept",
+        LogDoubt::None | LogDoubt::Unspecified => {
+            "the log has neither moved nor gone back, or no fence waits. FENCES_WAIT needs --without-proofs"
+        }
     }
 }
 

@@ -171,7 +171,7 @@ async fn remaining<'a>(legs: &'a [Leg], directory: &Path) -> Result<&'a [Leg], F
     let [out, inward] = legs else { return Ok(legs) };
     let (source, directory) = (Arc::clone(&out.copier), directory.to_owned());
     let is_out = step(&inward.copier, move |target| {
-        Ok(target.has_begun_move_in(&directory)? || source.was_moved_to(&directory)?)
+        source.has_left_for(target, &directory)
     });
     Ok(&legs[usize::from(is_out.await?.map_err(|error| cluster_failure(&error))?)..])
 }

@@ -32,8 +32,8 @@ const PIECE_BYTES: usize = 64 << 10;
 /// The options that decide what a dump contains.
 pub(super) fn options(product: &str, with_history: bool) -> String {
     match product {
-        // A restored subscription would name the original's replication slot.
-        POSTGRES => "--no-subscriptions".into(),
+        // A restored subscription would name the original's replication slot. The backup has its own copy of the log.
+        POSTGRES => "--no-subscriptions --exclude-schema=covenant_log".into(),
         MARIADB if with_history => format!("{MYSQL_DUMP} --dump-history"),
         MARIADB => MYSQL_DUMP.into(),
         // To read its GTIDs, MySQL's program would lock the whole server.
@@ -133,9 +133,7 @@ impl<'a> Source<'a> {
             Opened::Dumping(stamp, running, output) => (stamp, *running, output),
             Opened::Exported(stamp, id) => {
                 let (mut running, mut output) = (
-                    self.start(&format!(
-                        "--format=custom --exclude-schema=covenant_log --snapshot={id}"
-                    ))?,
+                    self.start(&format!("--format=custom --snapshot={id}"))?,
                     Vec::new(),
                 );
                 if !read_more(&mut running, &mut output).await? {
