@@ -96,3 +96,47 @@ impl Store {
         contains(&self.ask(&format!("del {key}"), &sql)?, &["1"])
     }
 }
+
+/// Appends this many batches of 400 bytes to a log that no coordinator uses, with the owner's function and without
+/// waiting for the disk. Returns how many buffers the next append then touches, as the median of nine.
+pub async fn append_batches(log: &Database, count: u64) -> Result<f64> {
+    let mut session = log.session().await?;
+    let first: u64 = session
+        .value("SELECT max(position) + 1 FROM covenant_log.batch")
+        .await?;
+    session.run("SET synchronous_commit = off").await?;
+    let (next, each) = (first + count, append_call("at"));
+    session
+        .run(&format!(
+            "DO $$ BEGIN FOR at IN {first}..{next} - 1 LOOP PERFORM {each}; COMMIT; END LOOP; END $$"
+        ))
+        .await?;
+    let mut buffers = Vec::new();
+    for at in next..next + 9 {
+        let explain = format!(
+            "EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) SELECT {}",
+            append_call(at)
+        );
+        let plan = &session.value::<Value>(&explain).await?[0]["Plan"];
+        buffers.extend(
+            plan["Shared Hit Blocks"]
+                .as_f64()
+                .zip(plan["Shared Read Blocks"].as_f64())
+                .map(|(hit, read)| hit + read),
+        );
+    }
+    let last: u64 = session
+        .value("SELECT max(position) FROM covenant_log.batch")
+        .await?;
+    ensure!(last == next + 8 && buffers.len() == 9, "the appends were refused");
+    buffers.sort_by(f64::total_cmp);
+    Ok(buffers[4])
+}
+
+/// The call that appends a batch at this position, and reads the state as the owner does.
+pub fn append_call(position: impl std::fmt::Display) -> String {
+    format!(
+        "covenant_log.write('state', at_server => covenant_log.server(), puts => '{{\"state:test\": \"1\"}}', \
+         batch_at => {position}, new_batch => repeat('x', 400)::bytea), (SELECT count(*) FROM covenant_log.read('state'))"
+    )
+}

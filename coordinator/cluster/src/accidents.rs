@@ -28,6 +28,8 @@ pub(crate) struct Witness {
     owner_revision: Option<i64>,
     /// Whether it has seen the owner write since the database was last away.
     is_warm: bool,
+    /// The start of the server at the last read. A process that was frozen has seen no error during a restore.
+    started: String,
     /// The place to which the log has moved, and when that was first seen.
     moved: Option<(Place, Instant)>,
     /// What an operator has accepted, and the entry for the audit log.
@@ -70,6 +72,10 @@ impl Witness {
             return self.lose_sight();
         }
         self.follow(state);
+        if self.started != state.started {
+            self.started.clone_from(&state.started);
+            self.lose_sight();
+        }
         let before = self.owner_revision.replace(state.owner_revision);
         self.is_warm |= before.is_some_and(|before| before < state.owner_revision);
     }
@@ -258,5 +264,24 @@ impl Member {
             return Err(interrupted());
         }
         place(&self.replica, end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn h13_a_standby_that_slept_through_a_restart_must_see_the_owner_write_again() {
+        let mut witness = Witness::default();
+        let seen = [("1", 5), ("1", 6), ("2", 7), ("2", 7), ("2", 8)].map(|(started, owner_revision)| {
+            witness.catch_up(&State {
+                started: started.to_owned(),
+                owner_revision,
+                ..State::default()
+            });
+            witness.is_warm
+        });
+        assert_eq!(seen, [false, true, false, false, true]);
     }
 }

@@ -69,6 +69,8 @@ pub(crate) struct Answer {
     pub(crate) keys: Vec<(String, i64, Bytes)>,
     pub(crate) batches: Vec<Bytes>,
     pub(crate) place: Option<Place>,
+    /// When PostgreSQL was started.
+    pub(crate) started: String,
 }
 
 /// Where a log is in PostgreSQL. A failover, a restore or a clone changes it, and may have lost the log's end.

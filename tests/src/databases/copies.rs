@@ -63,8 +63,10 @@ impl Standby {
     pub async fn fall_behind(&self, primary: &Database) -> Result<()> {
         let end: String = primary.value("SELECT pg_current_wal_flush_lsn()").await?;
         let has = format!("SELECT (pg_last_wal_replay_lsn() >= '{end}')::int");
+        let mut server = self.0.clone();
+        server.name.clone_from(&primary.name);
         eventually(async || {
-            (self.0.number(&has).await? == 1)
+            (server.number(&has).await? == 1)
                 .then_some(())
                 .context("it is behind")
         })

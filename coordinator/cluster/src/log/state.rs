@@ -162,6 +162,8 @@ pub(crate) struct State {
     pub(crate) folded: Option<Folded>,
     /// Where PostgreSQL has the log now.
     pub(crate) place: Option<Place>,
+    /// When that server was started.
+    pub(crate) started: String,
     pub(crate) is_synchronous: bool,
     pub(crate) unchecked: Option<Unchecked>,
     pub(crate) owner: Option<Owner>,
@@ -239,6 +241,7 @@ impl TryFrom<Answer> for State {
         let mut state = Self {
             revision: answer.revision,
             place: answer.place,
+            started: answer.started,
             batches: answer.batches,
             ..Self::default()
         };

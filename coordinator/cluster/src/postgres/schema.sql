@@ -56,6 +56,7 @@ CREATE FUNCTION covenant_log.read(wanted text, batches_from bigint DEFAULT 0, ba
 RETURNS TABLE (kind text, content text) LANGUAGE plpgsql STABLE SET enable_seqscan = off SET enable_sort = off SET jit = off AS $$
 BEGIN
     RETURN QUERY SELECT 'server', covenant_log.server();
+    RETURN QUERY SELECT 'started', extract(epoch FROM pg_postmaster_start_time())::text;
     RETURN QUERY SELECT 'keys', entries::text FROM covenant_log.document WHERE part = wanted ORDER BY revision DESC LIMIT 1;
     IF batches_from < batches_to THEN
         RETURN QUERY SELECT 'batch', encode(bytes, 'hex') FROM covenant_log.batch

@@ -133,6 +133,7 @@ pub(super) fn answer(messages: &[SimpleQueryMessage], hosts: &[String]) -> Resul
                     timeline: timeline.to_owned(),
                 });
             }
+            (Some("started"), Some(time)) => time.clone_into(&mut answer.started),
             (Some("keys"), Some(document)) => {
                 let entries: BTreeMap<String, Entry> =
                     serde_json::from_str(document).map_err(|_| unreadable())?;

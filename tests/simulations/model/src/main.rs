@@ -19,6 +19,8 @@ mod bounds;
 mod configurations;
 mod explore;
 mod invariants;
+#[cfg(test)]
+mod log_database;
 mod names;
 mod server;
 mod sightings;

@@ -6,19 +6,20 @@ use covenant_tests::faults::proxy::Proxy;
 
 use super::*;
 
-/// Waits until a write under the present settings has reached the standby, and every coordinator has read it.
+/// Waits until a write under the present settings has reached the standby, and c2 has read it.
 async fn is_known_to_be_synchronous(site: &Site) -> Result<()> {
     site.commit("synchronous").await?;
     let end = "SELECT (entries #>> '{state:head,value}')::json ->> 'offset' FROM covenant_log.document WHERE part = 'state'";
     let end = site.log.number(end).await?;
-    let behind = format!(
+    let has_it = format!(
         "SELECT count(*) FROM covenant_log.document, jsonb_each(entries) \
-         WHERE part = 'members' AND ((value ->> 'value')::json #>> '{{durable,offset}}')::bigint < {end}"
+         WHERE key = 'member:{}' AND ((value ->> 'value')::json #>> '{{durable,offset}}')::bigint >= {end}",
+        site.members[1].url()
     );
     eventually(async || {
-        (site.log.number(&behind).await? == 0)
+        (site.log.number(&has_it).await? == 1)
             .then_some(())
-            .context("one is behind")
+            .context("c2 is behind")
     })
     .await
 }

@@ -110,7 +110,7 @@ async fn h13_fences_wait_for_a_database_whose_proof_then_shows_that_the_log_went
         .await?;
     new.execute().await?.is("COMMITTED")?;
     // Its agent has asked for a fence, and has got none.
-    need(&site.members[1], "BRANCH_UNDECIDED").await?;
+    need(&site.members[1], "BRANCH_STUCK").await?;
     order.outcome().await?.is("NOT_FOUND")?;
 
     admit(true).await?;
@@ -134,7 +134,7 @@ async fn h13_a_whole_log_is_not_suspect_and_an_operator_can_end_the_wait() -> Re
         .await?;
     site.members[0].restart().await?;
     let c1 = &site.members[0];
-    need(c1, "BRANCH_UNDECIDED").await?;
+    need(c1, "BRANCH_STUCK").await?;
     c1.json(0, "log accept --reason test --yes")
         .await?
         .has("accepted=false")?;

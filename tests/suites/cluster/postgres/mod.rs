@@ -3,6 +3,8 @@
 mod accidents;
 mod around;
 mod cold_starts;
+#[cfg(feature = "long")]
+mod patroni;
 mod requests;
 
 use covenant_client::Client;
@@ -28,8 +30,8 @@ fn crashing(c1: Launch) -> Launch {
 }
 
 /// Two coordinators on the database `log`, with two application databases on another server.
-struct Site {
-    log: Database,
+struct Site<Log = Database> {
+    log: Log,
     orders: Database,
     stock: Database,
     members: [Server; 2],
@@ -40,15 +42,21 @@ struct Site {
 impl Site {
     /// `first` changes how c1 is started, which is the first owner.
     async fn start(first: impl FnOnce(Launch) -> Launch) -> Result<Self> {
-        let (log, orders) =
-            tokio::try_join!(Database::postgres("log", &[]), Database::postgres("orders", &[]))?;
+        let log = Database::postgres("log", &[]).await?;
+        Self::on(&log.url(), log, first).await
+    }
+}
+
+impl<Log> Site<Log> {
+    async fn on(url: &str, log: Log, first: impl FnOnce(Launch) -> Launch) -> Result<Self> {
+        let orders = Database::postgres("orders", &[]).await?;
         let (stock, directory) = (orders.another("stock").await?, scratch()?);
         for database in [&orders, &stock] {
             database.run("CREATE TABLE item (id text)").await?;
         }
         let c1 = Launch::coordinator(&directory.path().join("c1"))?
             .argument("--init")
-            .argument(format!("--log={}", log.url()))
+            .argument(format!("--log={url}"))
             .variable("COVENANT_CLUSTER__LEASE_MS", LEASE_MS)
             .with_database(&orders)
             .with_database(&stock);

@@ -7,6 +7,8 @@ use covenant_tests::databases::{Snapshot, Standby};
 use covenant_tests::etcd::owner;
 use covenant_tests::faults::proxy::{Chunk, Proxy};
 use covenant_tests::load::Load;
+use covenant_tests::store::append_batches;
+use tokio::sync::Barrier;
 
 use super::*;
 use crate::cluster::take_over::{LONG_LEASE_MS, ask};
@@ -18,18 +20,27 @@ async fn h4_a_batch_whose_wait_was_cancelled_is_not_confirmed_and_a_replaced_pri
 -> Result<()> {
     let (log, standby) = tokio::try_join!(Database::postgres("log", &[]), Standby::new())?;
     standby.follow(&log, true).await?;
-    let plan = Plan::new()?
-        .sharing(&log.url(), 1)?
-        .set("cluster.lease_ms", LONG_LEASE_MS);
-    let cluster = plan.start().await?;
+    let (line, gate) = (Proxy::start(log.address).await?, Arc::new(Barrier::new(2)));
+    let (held, is_first) = (Arc::clone(&gate), AtomicBool::new(true));
+    line.tap(Box::new(move |Chunk { bytes, is_up, .. }| {
+        let is_append = is_up && String::from_utf8_lossy(&bytes).contains(&hex("marked"));
+        let gate = (is_append && is_first.swap(false, SeqCst)).then(|| Arc::clone(&held));
+        Box::pin(async move {
+            // The standby is killed between these two waits.
+            for gate in [&gate, &gate].into_iter().flatten() {
+                gate.wait().await;
+            }
+            Some(bytes)
+        })
+    }));
+    let plan = Plan::new()?.sharing(&(log.url_at(line.address()) + "?sslmode=disable"), 1)?;
+    let cluster = plan.set("cluster.lease_ms", LONG_LEASE_MS).start().await?;
     let channel = cluster.coordinator.launch().channel().await?;
-    // That opens the client's stream, which would need a confirmation too.
-    cluster.commits(&Transfer::new("first", 1).completed()).await?;
+    let call = cluster.send(Transfer::new("marked", 1).within(WAIT_LIMIT).transaction());
+    tokio::time::timeout(WAIT_LIMIT, gate.wait()).await?;
     standby.0.kill().await?;
-    let (call, asked) = (
-        cluster.send(Transfer::new("marked", 1).within(WAIT_LIMIT).transaction()),
-        tokio::spawn(ask(channel)),
-    );
+    gate.wait().await;
+    let asked = tokio::spawn(ask(channel));
     let cancel = format!("SELECT count(pg_cancel_backend(pid)) {WAITING}");
     let is_visible = "SELECT count(*) FROM covenant_log.batch WHERE position('marked' IN bytes) > 0";
     eventually(async || {
@@ -141,5 +152,22 @@ async fn h11_a_fold_that_reaches_a_restored_server_late_deletes_nothing() -> Res
     ensure!(!changes().await?, "a repeat has an effect");
     copy.restore(&log).await?;
     ensure!(!changes().await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_append_reads_no_more_after_many_others_beside_an_old_prepared_transaction() -> Result<()> {
+    let log = Database::postgres("log", &[]).await?;
+    let mut cluster = Plan::new()?.sharing(&log.url(), 1)?.start().await?;
+    cluster.stop().await?;
+    log.run("BEGIN; SELECT txid_current(); PREPARE TRANSACTION 'old'")
+        .await?;
+    let before = append_batches(&log, 500).await?;
+    let after = append_batches(&log, 10_000).await?;
+    // An index may gain a level, and a row may begin a new page.
+    ensure!(
+        before > 0.0 && after < before + 5.0,
+        "{before} buffers, and then {after}"
+    );
     Ok(())
 }

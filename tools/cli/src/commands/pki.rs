@@ -110,6 +110,9 @@ struct IssueArgs {
     /// Write a bearer token instead of a certificate, for a browser or a CI job.
     #[arg(long)]
     token: bool,
+    /// Create the authority first if there is none, as `covenant pki init` does.
+    #[arg(long)]
+    init: bool,
 }
 
 pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
@@ -136,7 +139,7 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
 /// Returns what to show, and what the user has to do next.
 fn carry_out(Args { dir, verb, .. }: &Args) -> Result<(Vec<Issued>, String), Error> {
     let authority = match verb {
-        Verb::Init => Authority::init(dir)?,
+        Verb::Init | Verb::Issue(IssueArgs { init: true, .. }) => Authority::init(dir)?,
         _ => Authority::open(dir)?,
     };
     let dir = dir.display().to_string();
