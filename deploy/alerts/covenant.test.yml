@@ -523,6 +523,8 @@ tests:
       - { series: 'covenant_etcd_database_bytes{job="covenant", instance="c1"}', values: "50x20 80x19" }
       - { series: 'covenant_etcd_quota_bytes{job="covenant", instance="c1"}', values: "0x5 100x34" }
       - { series: 'covenant_needs{job="covenant", instance="c1", code="ETCD_NOT_COMPACTED"}', values: "0x20 1x19" }
+      - { series: 'covenant_needs{job="covenant", instance="c1", code="LOG_UNSAFE"}', values: "0x20 1x19" }
+      - { series: 'covenant_needs{job="covenant", instance="c1", code="FENCES_WAIT"}', values: "0x20 1x19" }
       - { series: 'covenant_needs{job="covenant", instance="c1", code="STANDBY_LACKS_DATABASE"}', values: "0x20 1x19" }
       - { series: 'covenant_ready{job="covenant", instance="c2", check="follows_log"}', values: "1x40" }
     promql_expr_test:
@@ -576,6 +578,22 @@ tests:
             exp_annotations:
               summary: "c1 is not allowed to compact the history of etcd, which grows until etcd is full"
               runbook: docs/operating/runbook.md#covenantetcdnotcompacted-etcd_not_compacted
+      - { alertname: CovenantLogDatabase, eval_time: 20m }
+      - alertname: CovenantLogDatabase
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: c1, job: covenant, code: LOG_UNSAFE }
+            exp_annotations:
+              summary: "The PostgreSQL with the log of c1 needs an operator: LOG_UNSAFE"
+              runbook: docs/operating/runbook.md#covenantlogdatabase
+      - { alertname: CovenantFencesWait, eval_time: 22m }
+      - alertname: CovenantFencesWait
+        eval_time: 23m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: c1, job: covenant, code: FENCES_WAIT }
+            exp_annotations:
+              summary: "c1 has not heard from every participant since a cold start, so orphans keep their locks"
+              runbook: docs/operating/runbook.md#covenantfenceswait-fences_wait
       - { alertname: CovenantTakeOvers, eval_time: 21m }
       - alertname: CovenantTakeOvers
         eval_time: 22m

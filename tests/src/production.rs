@@ -5,10 +5,10 @@ use std::path::Path;
 use crate::databases::{Database, PASSWORD, Setup, USER};
 use crate::prelude::*;
 
-/// The code blocks in this language under a heading of either page.
+/// The code blocks in this language under a heading of these pages, or of etcd.md.
 pub fn blocks(heading: &str, language: &str) -> Result<Vec<String>> {
     let read = |page| std::fs::read_to_string(repository().join("docs/operating").join(page));
-    let pages = read("production.md")? + &read("kubernetes.md")?;
+    let pages = read("production.md")? + &read("kubernetes.md")? + &read("etcd.md")?;
     Ok(markdown::blocks(markdown::section(&pages, heading)?, language))
 }
 

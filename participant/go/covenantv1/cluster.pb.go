@@ -82,6 +82,67 @@ func (MemberRole) EnumDescriptor() ([]byte, []int) {
 	return file_covenant_v1_cluster_proto_rawDescGZIP(), []int{0}
 }
 
+// Why the log's end is in doubt.
+type LogDoubt int32
+
+const (
+	// Never sent.
+	LogDoubt_LOG_DOUBT_UNSPECIFIED LogDoubt = 0
+	// It is not.
+	LogDoubt_LOG_DOUBT_NONE LogDoubt = 1
+	// The database has failed over, was restored or is a clone.
+	LogDoubt_LOG_DOUBT_MOVED LogDoubt = 2
+	// The database lacks decisions that a replica has.
+	LogDoubt_LOG_DOUBT_WENT_BACK LogDoubt = 3
+	// Some participants have not been asked since a cold start.
+	LogDoubt_LOG_DOUBT_UNCHECKED LogDoubt = 4
+)
+
+// Enum value maps for LogDoubt.
+var (
+	LogDoubt_name = map[int32]string{
+		0: "LOG_DOUBT_UNSPECIFIED",
+		1: "LOG_DOUBT_NONE",
+		2: "LOG_DOUBT_MOVED",
+		3: "LOG_DOUBT_WENT_BACK",
+		4: "LOG_DOUBT_UNCHECKED",
+	}
+	LogDoubt_value = map[string]int32{
+		"LOG_DOUBT_UNSPECIFIED": 0,
+		"LOG_DOUBT_NONE":        1,
+		"LOG_DOUBT_MOVED":       2,
+		"LOG_DOUBT_WENT_BACK":   3,
+		"LOG_DOUBT_UNCHECKED":   4,
+	}
+)
+
+func (x LogDoubt) Enum() *LogDoubt {
+	p := new(LogDoubt)
+	*p = x
+	return p
+}
+
+func (x LogDoubt) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (LogDoubt) Descriptor() protoreflect.EnumDescriptor {
+	return file_covenant_v1_cluster_proto_enumTypes[1].Descriptor()
+}
+
+func (LogDoubt) Type() protoreflect.EnumType {
+	return &file_covenant_v1_cluster_proto_enumTypes[1]
+}
+
+func (x LogDoubt) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use LogDoubt.Descriptor instead.
+func (LogDoubt) EnumDescriptor() ([]byte, []int) {
+	return file_covenant_v1_cluster_proto_rawDescGZIP(), []int{1}
+}
+
 // Has no arguments.
 type GetClusterRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -168,21 +229,21 @@ func (x *GetClusterResponse) GetCluster() *ClusterView {
 // The coordinators of one log.
 type ClusterView struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Where the log is, as etcd://HOSTS/PREFIX.
+	// Where the log is, as postgres://HOSTS/DATABASE or etcd://HOSTS/PREFIX.
 	Log string `protobuf:"bytes,1,opt,name=log,proto3" json:"log,omitempty"`
 	// Rises by one with each takeover.
 	Term uint64 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
 	// Sorted by address.
 	Members []*ClusterMember `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
-	// The bytes of the log that etcd still holds.
+	// The bytes of the log that the store still holds as batches.
 	KeptBytes uint64 `protobuf:"varint,4,opt,name=kept_bytes,json=keptBytes,proto3" json:"kept_bytes,omitempty"`
-	// New work is refused while kept_bytes is above this.
+	// New work is refused while kept_bytes is above this. 0 if there is no limit.
 	MaxKeptBytes uint64 `protobuf:"varint,5,opt,name=max_kept_bytes,json=maxKeptBytes,proto3" json:"max_kept_bytes,omitempty"`
-	// Why the answering member cannot use etcd or follow the log; empty if it can. If set, the other fields may be stale.
+	// Why the answering member cannot use or follow the log; empty if it can. If set, the other fields may be stale.
 	Problem string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The address of the member that answers.
 	AnsweredBy string `protobuf:"bytes,7,opt,name=answered_by,json=answeredBy,proto3" json:"answered_by,omitempty"`
-	// The size of the database file of etcd's fullest member; 0 if etcd does not report it.
+	// The size of the log's tables in PostgreSQL, or of the database file of etcd's fullest member; 0 if it is not known.
 	DatabaseBytes uint64 `protobuf:"varint,8,opt,name=database_bytes,json=databaseBytes,proto3" json:"database_bytes,omitempty"`
 	// The part of that file that holds keys and their history. The rest is free to be used again.
 	DatabaseUsedBytes uint64 `protobuf:"varint,9,opt,name=database_used_bytes,json=databaseUsedBytes,proto3" json:"database_used_bytes,omitempty"`
@@ -853,6 +914,235 @@ func (x *ForceHandOverResponse) GetSuccessor() *ClusterMember {
 	return nil
 }
 
+// An admin command to go on although the log's end is in doubt.
+type AcceptLogRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Who runs the command; 1 to 256 bytes.
+	Actor string `protobuf:"bytes,1,opt,name=actor,proto3" json:"actor,omitempty"`
+	// Why; 1 to 1024 bytes.
+	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// The term that the operator saw, so that a late repeat accepts no later accident.
+	Term uint64 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
+	// Ends the wait for the databases' proofs instead. Only the owner answers that.
+	WithoutProofs bool `protobuf:"varint,4,opt,name=without_proofs,json=withoutProofs,proto3" json:"without_proofs,omitempty"`
+	// A dry run: only report what would be accepted.
+	ValidateOnly  bool `protobuf:"varint,5,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptLogRequest) Reset() {
+	*x = AcceptLogRequest{}
+	mi := &file_covenant_v1_cluster_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptLogRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptLogRequest) ProtoMessage() {}
+
+func (x *AcceptLogRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_cluster_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptLogRequest.ProtoReflect.Descriptor instead.
+func (*AcceptLogRequest) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_cluster_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *AcceptLogRequest) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+func (x *AcceptLogRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *AcceptLogRequest) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
+func (x *AcceptLogRequest) GetWithoutProofs() bool {
+	if x != nil {
+		return x.WithoutProofs
+	}
+	return false
+}
+
+func (x *AcceptLogRequest) GetValidateOnly() bool {
+	if x != nil {
+		return x.ValidateOnly
+	}
+	return false
+}
+
+// The command was accepted, or there was nothing to do.
+type AcceptLogResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What was accepted.
+	Doubt         LogDoubt `protobuf:"varint,1,opt,name=doubt,proto3,enum=covenant.v1.LogDoubt" json:"doubt,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptLogResponse) Reset() {
+	*x = AcceptLogResponse{}
+	mi := &file_covenant_v1_cluster_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptLogResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptLogResponse) ProtoMessage() {}
+
+func (x *AcceptLogResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_cluster_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptLogResponse.ProtoReflect.Descriptor instead.
+func (*AcceptLogResponse) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_cluster_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *AcceptLogResponse) GetDoubt() LogDoubt {
+	if x != nil {
+		return x.Doubt
+	}
+	return LogDoubt_LOG_DOUBT_UNSPECIFIED
+}
+
+// Some of a database's proofs.
+type ExplainProofsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The agent's name.
+	Database string `protobuf:"bytes,1,opt,name=database,proto3" json:"database,omitempty"`
+	// At most 500 XA ids.
+	XaIds []string `protobuf:"bytes,2,rep,name=xa_ids,json=xaIds,proto3" json:"xa_ids,omitempty"`
+	// Whether the database has no more.
+	Last          bool `protobuf:"varint,3,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExplainProofsRequest) Reset() {
+	*x = ExplainProofsRequest{}
+	mi := &file_covenant_v1_cluster_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExplainProofsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExplainProofsRequest) ProtoMessage() {}
+
+func (x *ExplainProofsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_cluster_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExplainProofsRequest.ProtoReflect.Descriptor instead.
+func (*ExplainProofsRequest) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_cluster_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *ExplainProofsRequest) GetDatabase() string {
+	if x != nil {
+		return x.Database
+	}
+	return ""
+}
+
+func (x *ExplainProofsRequest) GetXaIds() []string {
+	if x != nil {
+		return x.XaIds
+	}
+	return nil
+}
+
+func (x *ExplainProofsRequest) GetLast() bool {
+	if x != nil {
+		return x.Last
+	}
+	return false
+}
+
+// The proofs were compared with the log.
+type ExplainProofsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExplainProofsResponse) Reset() {
+	*x = ExplainProofsResponse{}
+	mi := &file_covenant_v1_cluster_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExplainProofsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExplainProofsResponse) ProtoMessage() {}
+
+func (x *ExplainProofsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_cluster_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExplainProofsResponse.ProtoReflect.Descriptor instead.
+func (*ExplainProofsResponse) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_cluster_proto_rawDescGZIP(), []int{16}
+}
+
 var File_covenant_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_covenant_v1_cluster_proto_rawDesc = "" +
@@ -906,14 +1196,33 @@ const file_covenant_v1_cluster_proto_rawDesc = "" +
 	"\x14ForceHandOverRequest\x129\n" +
 	"\thand_over\x18\x01 \x01(\v2\x1c.covenant.v1.HandOverRequestR\bhandOver\"Q\n" +
 	"\x15ForceHandOverResponse\x128\n" +
-	"\tsuccessor\x18\x01 \x01(\v2\x1a.covenant.v1.ClusterMemberR\tsuccessor*\x8c\x01\n" +
+	"\tsuccessor\x18\x01 \x01(\v2\x1a.covenant.v1.ClusterMemberR\tsuccessor\"\xa0\x01\n" +
+	"\x10AcceptLogRequest\x12\x14\n" +
+	"\x05actor\x18\x01 \x01(\tR\x05actor\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x12\n" +
+	"\x04term\x18\x03 \x01(\x04R\x04term\x12%\n" +
+	"\x0ewithout_proofs\x18\x04 \x01(\bR\rwithoutProofs\x12#\n" +
+	"\rvalidate_only\x18\x05 \x01(\bR\fvalidateOnly\"@\n" +
+	"\x11AcceptLogResponse\x12+\n" +
+	"\x05doubt\x18\x01 \x01(\x0e2\x15.covenant.v1.LogDoubtR\x05doubt\"]\n" +
+	"\x14ExplainProofsRequest\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x15\n" +
+	"\x06xa_ids\x18\x02 \x03(\tR\x05xaIds\x12\x12\n" +
+	"\x04last\x18\x03 \x01(\bR\x04last\"\x17\n" +
+	"\x15ExplainProofsResponse*\x8c\x01\n" +
 	"\n" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11MEMBER_ROLE_OWNER\x10\x01\x12\x17\n" +
 	"\x13MEMBER_ROLE_STANDBY\x10\x02\x12\x1b\n" +
 	"\x17MEMBER_ROLE_CATCHING_UP\x10\x03\x12\x14\n" +
-	"\x10MEMBER_ROLE_AWAY\x10\x042\xfc\x01\n" +
+	"\x10MEMBER_ROLE_AWAY\x10\x04*\x80\x01\n" +
+	"\bLogDoubt\x12\x19\n" +
+	"\x15LOG_DOUBT_UNSPECIFIED\x10\x00\x12\x12\n" +
+	"\x0eLOG_DOUBT_NONE\x10\x01\x12\x13\n" +
+	"\x0fLOG_DOUBT_MOVED\x10\x02\x12\x17\n" +
+	"\x13LOG_DOUBT_WENT_BACK\x10\x03\x12\x17\n" +
+	"\x13LOG_DOUBT_UNCHECKED\x10\x042\xfc\x01\n" +
 	"\x0eClusterService\x12M\n" +
 	"\n" +
 	"GetCluster\x12\x1e.covenant.v1.GetClusterRequest\x1a\x1f.covenant.v1.GetClusterResponse\x12G\n" +
@@ -921,7 +1230,11 @@ const file_covenant_v1_cluster_proto_rawDesc = "" +
 	"\vCopyReplica\x12\x1f.covenant.v1.CopyReplicaRequest\x1a .covenant.v1.CopyReplicaResponse0\x012\xd2\x01\n" +
 	"\x0eStandbyService\x12h\n" +
 	"\x13ListLackedDatabases\x12'.covenant.v1.ListLackedDatabasesRequest\x1a(.covenant.v1.ListLackedDatabasesResponse\x12V\n" +
-	"\rForceHandOver\x12!.covenant.v1.ForceHandOverRequest\x1a\".covenant.v1.ForceHandOverResponseBO\n" +
+	"\rForceHandOver\x12!.covenant.v1.ForceHandOverRequest\x1a\".covenant.v1.ForceHandOverResponse2\xb0\x01\n" +
+	"\n" +
+	"LogService\x12J\n" +
+	"\tAcceptLog\x12\x1d.covenant.v1.AcceptLogRequest\x1a\x1e.covenant.v1.AcceptLogResponse\x12V\n" +
+	"\rExplainProofs\x12!.covenant.v1.ExplainProofsRequest\x1a\".covenant.v1.ExplainProofsResponseBO\n" +
 	"\vcovenant.v1B\aClusterZ7covenant.example/covenant.git/participant/go/covenantv1b\x06proto3"
 
 var (
@@ -936,47 +1249,57 @@ func file_covenant_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_covenant_v1_cluster_proto_rawDescData
 }
 
-var file_covenant_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_covenant_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_covenant_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_covenant_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_covenant_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                     // 0: covenant.v1.MemberRole
-	(*GetClusterRequest)(nil),           // 1: covenant.v1.GetClusterRequest
-	(*GetClusterResponse)(nil),          // 2: covenant.v1.GetClusterResponse
-	(*ClusterView)(nil),                 // 3: covenant.v1.ClusterView
-	(*ClusterMember)(nil),               // 4: covenant.v1.ClusterMember
-	(*HandOverRequest)(nil),             // 5: covenant.v1.HandOverRequest
-	(*HandOverResponse)(nil),            // 6: covenant.v1.HandOverResponse
-	(*CopyReplicaRequest)(nil),          // 7: covenant.v1.CopyReplicaRequest
-	(*CopyReplicaResponse)(nil),         // 8: covenant.v1.CopyReplicaResponse
-	(*ListLackedDatabasesRequest)(nil),  // 9: covenant.v1.ListLackedDatabasesRequest
-	(*ListLackedDatabasesResponse)(nil), // 10: covenant.v1.ListLackedDatabasesResponse
-	(*LackedDatabase)(nil),              // 11: covenant.v1.LackedDatabase
-	(*ForceHandOverRequest)(nil),        // 12: covenant.v1.ForceHandOverRequest
-	(*ForceHandOverResponse)(nil),       // 13: covenant.v1.ForceHandOverResponse
+	(LogDoubt)(0),                       // 1: covenant.v1.LogDoubt
+	(*GetClusterRequest)(nil),           // 2: covenant.v1.GetClusterRequest
+	(*GetClusterResponse)(nil),          // 3: covenant.v1.GetClusterResponse
+	(*ClusterView)(nil),                 // 4: covenant.v1.ClusterView
+	(*ClusterMember)(nil),               // 5: covenant.v1.ClusterMember
+	(*HandOverRequest)(nil),             // 6: covenant.v1.HandOverRequest
+	(*HandOverResponse)(nil),            // 7: covenant.v1.HandOverResponse
+	(*CopyReplicaRequest)(nil),          // 8: covenant.v1.CopyReplicaRequest
+	(*CopyReplicaResponse)(nil),         // 9: covenant.v1.CopyReplicaResponse
+	(*ListLackedDatabasesRequest)(nil),  // 10: covenant.v1.ListLackedDatabasesRequest
+	(*ListLackedDatabasesResponse)(nil), // 11: covenant.v1.ListLackedDatabasesResponse
+	(*LackedDatabase)(nil),              // 12: covenant.v1.LackedDatabase
+	(*ForceHandOverRequest)(nil),        // 13: covenant.v1.ForceHandOverRequest
+	(*ForceHandOverResponse)(nil),       // 14: covenant.v1.ForceHandOverResponse
+	(*AcceptLogRequest)(nil),            // 15: covenant.v1.AcceptLogRequest
+	(*AcceptLogResponse)(nil),           // 16: covenant.v1.AcceptLogResponse
+	(*ExplainProofsRequest)(nil),        // 17: covenant.v1.ExplainProofsRequest
+	(*ExplainProofsResponse)(nil),       // 18: covenant.v1.ExplainProofsResponse
 }
 var file_covenant_v1_cluster_proto_depIdxs = []int32{
-	3,  // 0: covenant.v1.GetClusterResponse.cluster:type_name -> covenant.v1.ClusterView
-	4,  // 1: covenant.v1.ClusterView.members:type_name -> covenant.v1.ClusterMember
+	4,  // 0: covenant.v1.GetClusterResponse.cluster:type_name -> covenant.v1.ClusterView
+	5,  // 1: covenant.v1.ClusterView.members:type_name -> covenant.v1.ClusterMember
 	0,  // 2: covenant.v1.ClusterMember.role:type_name -> covenant.v1.MemberRole
-	4,  // 3: covenant.v1.HandOverResponse.successor:type_name -> covenant.v1.ClusterMember
-	11, // 4: covenant.v1.ListLackedDatabasesResponse.databases:type_name -> covenant.v1.LackedDatabase
-	5,  // 5: covenant.v1.ForceHandOverRequest.hand_over:type_name -> covenant.v1.HandOverRequest
-	4,  // 6: covenant.v1.ForceHandOverResponse.successor:type_name -> covenant.v1.ClusterMember
-	1,  // 7: covenant.v1.ClusterService.GetCluster:input_type -> covenant.v1.GetClusterRequest
-	5,  // 8: covenant.v1.ClusterService.HandOver:input_type -> covenant.v1.HandOverRequest
-	7,  // 9: covenant.v1.ClusterService.CopyReplica:input_type -> covenant.v1.CopyReplicaRequest
-	9,  // 10: covenant.v1.StandbyService.ListLackedDatabases:input_type -> covenant.v1.ListLackedDatabasesRequest
-	12, // 11: covenant.v1.StandbyService.ForceHandOver:input_type -> covenant.v1.ForceHandOverRequest
-	2,  // 12: covenant.v1.ClusterService.GetCluster:output_type -> covenant.v1.GetClusterResponse
-	6,  // 13: covenant.v1.ClusterService.HandOver:output_type -> covenant.v1.HandOverResponse
-	8,  // 14: covenant.v1.ClusterService.CopyReplica:output_type -> covenant.v1.CopyReplicaResponse
-	10, // 15: covenant.v1.StandbyService.ListLackedDatabases:output_type -> covenant.v1.ListLackedDatabasesResponse
-	13, // 16: covenant.v1.StandbyService.ForceHandOver:output_type -> covenant.v1.ForceHandOverResponse
-	12, // [12:17] is the sub-list for method output_type
-	7,  // [7:12] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	5,  // 3: covenant.v1.HandOverResponse.successor:type_name -> covenant.v1.ClusterMember
+	12, // 4: covenant.v1.ListLackedDatabasesResponse.databases:type_name -> covenant.v1.LackedDatabase
+	6,  // 5: covenant.v1.ForceHandOverRequest.hand_over:type_name -> covenant.v1.HandOverRequest
+	5,  // 6: covenant.v1.ForceHandOverResponse.successor:type_name -> covenant.v1.ClusterMember
+	1,  // 7: covenant.v1.AcceptLogResponse.doubt:type_name -> covenant.v1.LogDoubt
+	2,  // 8: covenant.v1.ClusterService.GetCluster:input_type -> covenant.v1.GetClusterRequest
+	6,  // 9: covenant.v1.ClusterService.HandOver:input_type -> covenant.v1.HandOverRequest
+	8,  // 10: covenant.v1.ClusterService.CopyReplica:input_type -> covenant.v1.CopyReplicaRequest
+	10, // 11: covenant.v1.StandbyService.ListLackedDatabases:input_type -> covenant.v1.ListLackedDatabasesRequest
+	13, // 12: covenant.v1.StandbyService.ForceHandOver:input_type -> covenant.v1.ForceHandOverRequest
+	15, // 13: covenant.v1.LogService.AcceptLog:input_type -> covenant.v1.AcceptLogRequest
+	17, // 14: covenant.v1.LogService.ExplainProofs:input_type -> covenant.v1.ExplainProofsRequest
+	3,  // 15: covenant.v1.ClusterService.GetCluster:output_type -> covenant.v1.GetClusterResponse
+	7,  // 16: covenant.v1.ClusterService.HandOver:output_type -> covenant.v1.HandOverResponse
+	9,  // 17: covenant.v1.ClusterService.CopyReplica:output_type -> covenant.v1.CopyReplicaResponse
+	11, // 18: covenant.v1.StandbyService.ListLackedDatabases:output_type -> covenant.v1.ListLackedDatabasesResponse
+	14, // 19: covenant.v1.StandbyService.ForceHandOver:output_type -> covenant.v1.ForceHandOverResponse
+	16, // 20: covenant.v1.LogService.AcceptLog:output_type -> covenant.v1.AcceptLogResponse
+	18, // 21: covenant.v1.LogService.ExplainProofs:output_type -> covenant.v1.ExplainProofsResponse
+	15, // [15:22] is the sub-list for method output_type
+	8,  // [8:15] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_covenant_v1_cluster_proto_init() }
@@ -989,10 +1312,10 @@ func file_covenant_v1_cluster_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_covenant_v1_cluster_proto_rawDesc), len(file_covenant_v1_cluster_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   13,
+			NumEnums:      2,
+			NumMessages:   17,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_covenant_v1_cluster_proto_goTypes,
 		DependencyIndexes: file_covenant_v1_cluster_proto_depIdxs,

@@ -28,8 +28,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Manages coordinators that share a log on etcd (protocol.md, section 14). A coordinator without etcd refuses with
-// NO_CLUSTER.
+// Manages coordinators that share a log in PostgreSQL or on etcd (protocol.md, section 14). A coordinator whose log is
+// in a directory refuses with NO_CLUSTER.
 type ClusterServiceClient interface {
 	// Says who owns the log and who follows it, as this member last saw it. Every member answers.
 	GetCluster(ctx context.Context, in *GetClusterRequest, opts ...grpc.CallOption) (*GetClusterResponse, error)
@@ -91,8 +91,8 @@ type ClusterService_CopyReplicaClient = grpc.ServerStreamingClient[CopyReplicaRe
 // All implementations must embed UnimplementedClusterServiceServer
 // for forward compatibility.
 //
-// Manages coordinators that share a log on etcd (protocol.md, section 14). A coordinator without etcd refuses with
-// NO_CLUSTER.
+// Manages coordinators that share a log in PostgreSQL or on etcd (protocol.md, section 14). A coordinator whose log is
+// in a directory refuses with NO_CLUSTER.
 type ClusterServiceServer interface {
 	// Says who owns the log and who follows it, as this member last saw it. Every member answers.
 	GetCluster(context.Context, *GetClusterRequest) (*GetClusterResponse, error)
@@ -223,8 +223,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Deals with standbys that could not run the agents of their databases (H10). A coordinator without etcd refuses with
-// NO_CLUSTER.
+// Deals with standbys that could not run the agents of their databases (H10). A coordinator whose log is in a
+// directory refuses with NO_CLUSTER.
 type StandbyServiceClient interface {
 	// Lists the databases that the standbys lack, as this member last saw it. Every member answers.
 	ListLackedDatabases(ctx context.Context, in *ListLackedDatabasesRequest, opts ...grpc.CallOption) (*ListLackedDatabasesResponse, error)
@@ -264,8 +264,8 @@ func (c *standbyServiceClient) ForceHandOver(ctx context.Context, in *ForceHandO
 // All implementations must embed UnimplementedStandbyServiceServer
 // for forward compatibility.
 //
-// Deals with standbys that could not run the agents of their databases (H10). A coordinator without etcd refuses with
-// NO_CLUSTER.
+// Deals with standbys that could not run the agents of their databases (H10). A coordinator whose log is in a
+// directory refuses with NO_CLUSTER.
 type StandbyServiceServer interface {
 	// Lists the databases that the standbys lack, as this member last saw it. Every member answers.
 	ListLackedDatabases(context.Context, *ListLackedDatabasesRequest) (*ListLackedDatabasesResponse, error)
@@ -358,6 +358,160 @@ var StandbyService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ForceHandOver",
 			Handler:    _StandbyService_ForceHandOver_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "covenant/v1/cluster.proto",
+}
+
+const (
+	LogService_AcceptLog_FullMethodName     = "/covenant.v1.LogService/AcceptLog"
+	LogService_ExplainProofs_FullMethodName = "/covenant.v1.LogService/ExplainProofs"
+)
+
+// LogServiceClient is the client API for LogService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Goes on with a log in PostgreSQL whose end is in doubt (H12 to H14). A coordinator whose log is in a directory refuses
+// with NO_CLUSTER.
+type LogServiceClient interface {
+	// Lets the answering member take a log that has moved or gone back. Every member answers, and it returns before the
+	// takeover. It refuses with NOT_ACCEPTED if another member has more of the log.
+	AcceptLog(ctx context.Context, in *AcceptLogRequest, opts ...grpc.CallOption) (*AcceptLogResponse, error)
+	// Shows a database's proofs of this log. An agent calls it before its Hello if GetLog has answered with the header
+	// covenant-unchecked.
+	ExplainProofs(ctx context.Context, in *ExplainProofsRequest, opts ...grpc.CallOption) (*ExplainProofsResponse, error)
+}
+
+type logServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewLogServiceClient(cc grpc.ClientConnInterface) LogServiceClient {
+	return &logServiceClient{cc}
+}
+
+func (c *logServiceClient) AcceptLog(ctx context.Context, in *AcceptLogRequest, opts ...grpc.CallOption) (*AcceptLogResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AcceptLogResponse)
+	err := c.cc.Invoke(ctx, LogService_AcceptLog_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *logServiceClient) ExplainProofs(ctx context.Context, in *ExplainProofsRequest, opts ...grpc.CallOption) (*ExplainProofsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ExplainProofsResponse)
+	err := c.cc.Invoke(ctx, LogService_ExplainProofs_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// LogServiceServer is the server API for LogService service.
+// All implementations must embed UnimplementedLogServiceServer
+// for forward compatibility.
+//
+// Goes on with a log in PostgreSQL whose end is in doubt (H12 to H14). A coordinator whose log is in a directory refuses
+// with NO_CLUSTER.
+type LogServiceServer interface {
+	// Lets the answering member take a log that has moved or gone back. Every member answers, and it returns before the
+	// takeover. It refuses with NOT_ACCEPTED if another member has more of the log.
+	AcceptLog(context.Context, *AcceptLogRequest) (*AcceptLogResponse, error)
+	// Shows a database's proofs of this log. An agent calls it before its Hello if GetLog has answered with the header
+	// covenant-unchecked.
+	ExplainProofs(context.Context, *ExplainProofsRequest) (*ExplainProofsResponse, error)
+	mustEmbedUnimplementedLogServiceServer()
+}
+
+// UnimplementedLogServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedLogServiceServer struct{}
+
+func (UnimplementedLogServiceServer) AcceptLog(context.Context, *AcceptLogRequest) (*AcceptLogResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AcceptLog not implemented")
+}
+func (UnimplementedLogServiceServer) ExplainProofs(context.Context, *ExplainProofsRequest) (*ExplainProofsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ExplainProofs not implemented")
+}
+func (UnimplementedLogServiceServer) mustEmbedUnimplementedLogServiceServer() {}
+func (UnimplementedLogServiceServer) testEmbeddedByValue()                    {}
+
+// UnsafeLogServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to LogServiceServer will
+// result in compilation errors.
+type UnsafeLogServiceServer interface {
+	mustEmbedUnimplementedLogServiceServer()
+}
+
+func RegisterLogServiceServer(s grpc.ServiceRegistrar, srv LogServiceServer) {
+	// If the following call panics, it indicates UnimplementedLogServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&LogService_ServiceDesc, srv)
+}
+
+func _LogService_AcceptLog_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AcceptLogRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LogServiceServer).AcceptLog(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: LogService_AcceptLog_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LogServiceServer).AcceptLog(ctx, req.(*AcceptLogRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _LogService_ExplainProofs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExplainProofsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LogServiceServer).ExplainProofs(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: LogService_ExplainProofs_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LogServiceServer).ExplainProofs(ctx, req.(*ExplainProofsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// LogService_ServiceDesc is the grpc.ServiceDesc for LogService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var LogService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "covenant.v1.LogService",
+	HandlerType: (*LogServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "AcceptLog",
+			Handler:    _LogService_AcceptLog_Handler,
+		},
+		{
+			MethodName: "ExplainProofs",
+			Handler:    _LogService_ExplainProofs_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

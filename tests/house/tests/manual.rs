@@ -76,7 +76,7 @@ fn no_cell_of_a_table_is_a_page_of_its_own() -> Result<()> {
 }
 
 #[test]
-fn a_secure_pair_takes_one_file_and_five_commands() -> Result<()> {
+fn a_secure_pair_takes_one_file_and_four_commands() -> Result<()> {
     let page = page("operating/production.md")?;
     let section = page
         .split("\n## ")
@@ -96,6 +96,6 @@ fn a_secure_pair_takes_one_file_and_five_commands() -> Result<()> {
         };
         Vec::from_iter(line.split_whitespace().take(length))
     }));
-    ensure!((1..=5).contains(&commands.len()), "{commands:?}");
+    ensure!((1..=4).contains(&commands.len()), "{commands:?}");
     Ok(())
 }

@@ -54,7 +54,7 @@ async fn killed_moves_in_and_out_leave_one_live_log_and_a_repeat_finishes_them()
     covenant(&inward).exits(0).await?;
     covenant(&inward).exits(0).await?;
 
-    // It has only etcd to learn from.
+    // It has only the store to learn from.
     let mut owner = second.start().await?;
     owner.json(0, "tx get T").await?.has("outcome=COMMITTED")?;
     // In PostgreSQL, it would wait for ledger B before it lets the log be moved out.
@@ -88,15 +88,9 @@ async fn killed_moves_in_and_out_leave_one_live_log_and_a_repeat_finishes_them()
         .ready()
         .has(&format!("lineage={lineage} suspect=false"))?;
     let audit = cluster.json(0, "audit list").await?;
-    assert_eq!(
-        audit.column("entries", "order")?,
-        Vec::from_iter(
-            ["CopyLog"]
-                .into_iter()
-                .chain(accepted)
-                .chain(["Pause", "Resume", "CopyLog"])
-        )
-    );
+    let mut orders = vec!["CopyLog", "Pause", "Resume", "CopyLog"];
+    orders.splice(1..1, accepted);
+    assert_eq!(audit.column("entries", "order")?, orders);
     cluster.ledger_b.restart().await?;
     cluster.ends_with(100).await
 }

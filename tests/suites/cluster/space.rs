@@ -13,7 +13,7 @@ const QUOTA_BYTES: u64 = 4 << 20;
 
 /// The first block in this language below the guide's heading "Set up etcd".
 fn prescribed(language: &str) -> Result<String> {
-    let guide = fs::read_to_string(repository().join("docs/operating/standbys.md"))?;
+    let guide = fs::read_to_string(repository().join("docs/operating/etcd.md"))?;
     let blocks = markdown::blocks(markdown::section(&guide, "## Set up etcd")?, language);
     blocks.into_iter().next().context("no such block")
 }

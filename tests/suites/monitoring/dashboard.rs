@@ -49,10 +49,23 @@ async fn every_query_of_the_dashboard_has_an_answer() -> Result<()> {
     let url = format!("https://{}/metrics", ready.text("metrics_listen")?);
     let curl = program("curl --fail --noproxy * --cacert pki/ca.crt --oauth2-bearer wrong");
     curl.arg(url).dir(cluster.directory()).exits(22).await?;
-    let etcd = Etcd::start(1, "").await?;
-    let on_etcd = "serve --init --data-dir on-etcd --listen 127.0.0.1:0 --metrics-listen 127.0.0.1:0 --log";
-    let (_member, member) = start(covenant(on_etcd).arg(etcd.url()).dir(cluster.directory())).await?;
-    let others = [ready.text("metrics_listen")?, member.text("metrics_listen")?];
+    let (etcd, (_agent, orders)) = (
+        Etcd::start(1, "").await?,
+        database_with_a_prepared_branch(&cluster).await?,
+    );
+    let member = |name: &str, url: String| {
+        let serve = format!(
+            "serve --init --data-dir {name} --listen 127.0.0.1:0 --metrics-listen 127.0.0.1:0 --log {url}"
+        );
+        start(covenant(serve).dir(cluster.directory()))
+    };
+    let (first, second) =
+        tokio::try_join!(member("on-etcd", etcd.url()), member("in-postgres", orders.url()))?;
+    let others = [
+        ready.text("metrics_listen")?,
+        first.1.text("metrics_listen")?,
+        second.1.text("metrics_listen")?,
+    ];
     let prometheus = Prometheus::watching_with(&cluster, &others).await?;
     cluster.commits(&Transfer::new("before", 1)).await?;
     let consumer = covenant_client::v1::SubscribeRequest {
@@ -70,7 +83,6 @@ async fn every_query_of_the_dashboard_has_an_answer() -> Result<()> {
     // What is in doubt is shown only while something is.
     cluster.commits(&Transfer::new("T", 1)).await?;
     cluster.ledger_b.died_at("p.vote.sent").await?;
-    let _database = database_with_a_prepared_branch(&cluster).await?;
     for query in queries {
         let query = query.replace("$__rate_interval", "30s");
         wait_until(&query, WAIT_LIMIT, async || {

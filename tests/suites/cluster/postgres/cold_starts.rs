@@ -41,6 +41,7 @@ async fn h11_the_database_alone_has_the_whole_log_also_behind_a_pooler() -> Resu
     }
     cluster.check(&[load.end().await, vec![first]].concat()).await?;
     cluster.outcome("first").await?.is("COMMITTED")?;
+    cluster.complete().await?;
     cluster.shows(0, "status", "total_needs=0").await?;
     cluster.stop().await?;
     let out = covenant(format!("log copy --yes --from {} --to out", log.url_at(pooler.0)));

@@ -18,6 +18,9 @@ const HOSTS: [&str; 5] = ["host1", "host2", "e1", "e2", "e3"];
 
 const PAIR: &str = "## Start a secure pair";
 
+const AS_ADMIN: &str =
+    "export COVENANT_TLS_DIR=pki/operator-admin COVENANT_ENDPOINT=https://host1:7400,https://host2:7400";
+
 fn address(host: &str) -> String {
     format!(
         "127.0.1.{}",
@@ -75,26 +78,6 @@ impl Site {
             .arg(script.replace("/backups", "/mnt"))
     }
 
-    fn etcd(&self, host: &str) -> Result<Process> {
-        let variables = blocks("## Give etcd its certificates", "ini")?
-            .concat()
-            .replace('\n', " ");
-        let (at, all) = (
-            address(host),
-            ["e1", "e2", "e3"]
-                .map(|one| format!("{one}=https://{one}:2380"))
-                .join(","),
-        );
-        let script = format!(
-            "install -d -o etcd /var/lib/etcd
-             {variables} exec setpriv --reuid etcd --regid etcd --clear-groups --pdeathsig KILL etcd --name {host} \
-             --data-dir /var/lib/etcd --initial-cluster {all} --listen-client-urls https://{at}:2379 \
-             --advertise-client-urls https://{host}:2379 --listen-peer-urls https://{at}:2380 \
-             --initial-advertise-peer-urls https://{host}:2380"
-        );
-        self.ssh(host, &script).spawn()
-    }
-
     /// The unit's command. Only the address in its file is replaced.
     fn unit(&self, host: &str) -> Result<Cmd> {
         let unit = std::fs::read_to_string(repository().join("deploy/systemd/covenant-coordinator.service"))?;
@@ -118,6 +101,28 @@ impl Site {
         Ok(self.ssh(host, &script))
     }
 
+    /// Runs the page's commands with this file, and waits for a standby.
+    async fn start_pair(&self, file: &str) -> Result<[Process; 2]> {
+        let file = self.shop.localize(file, ["db1", "db2"]);
+        std::fs::write(self.directory.path().join("covenant.toml"), file)?;
+        self.sh(&blocks(PAIR, "sh")?.concat()).exits(0).await?;
+        self.is_checked_without_warnings().await?;
+        let (first, second) = tokio::try_join!(start(self.unit("host1")?), start(self.unit("host2")?))?;
+        eventually(async || {
+            let cluster = self.sh(&format!(
+                "{AS_ADMIN}; covenant status >&2; covenant cluster list -o json"
+            ));
+            cluster
+                .exits(0)
+                .await?
+                .json()?
+                .row("members", "role=STANDBY")
+                .map(drop)
+        })
+        .await?;
+        Ok([first.0, second.0])
+    }
+
     async fn is_checked_without_warnings(&self) -> Result<()> {
         // On a busy machine, a member of etcd may be late once.
         eventually(async || {
@@ -134,19 +139,7 @@ impl Site {
         .await
     }
 
-    async fn keeps_others_out(&self) -> Result<()> {
-        let forge = "etcdctl --endpoints https://e1:2379 --dial-timeout 1s --command-timeout 2s --cacert ca.crt --cert tls.crt \
-                 --key tls.key put /other forged";
-        eventually(async || {
-            self.sh(&format!("cd pki/coordinator-main; {forge}"))
-                .exits(0)
-                .await
-        })
-        .await?;
-        ensure!(
-            self.sh(&format!("cd pki/caller-shop; {forge}")).await?.code != Some(0),
-            "etcd admits an application"
-        );
+    async fn hides_its_passwords(&self) -> Result<()> {
         let peek = "setpriv --reuid nobody --regid nogroup --clear-groups cat /etc/covenant/orders.password";
         self.ssh("host1", peek)
             .exits(1)
@@ -200,11 +193,11 @@ impl Site {
     }
 }
 
-#[tokio::test]
-async fn the_page_gives_tls_a_standby_alerts_and_a_backup_as_root() -> Result<()> {
+/// Enters a private network, and returns `None` if the test has already run there.
+async fn site() -> Result<Option<Site>> {
     let python = binary().and(python().await)?;
     if ran_in_child(true)? {
-        return Ok(());
+        return Ok(None);
     }
     program("ip link set lo up").output()?;
     // Otherwise every connection comes from 127.0.0.1, and etcd refuses a peer whose address its certificate lacks.
@@ -213,37 +206,13 @@ async fn the_page_gives_tls_a_standby_alerts_and_a_backup_as_root() -> Result<()
             .arg(address(host) + "/32")
             .output()?;
     }
-    let site = Site::new(&python).await?;
-    site.sh(&blocks("## Give etcd its certificates", "sh")?.concat())
-        .exits(0)
-        .await?;
-    let members = [site.etcd("e1")?, site.etcd("e2")?, site.etcd("e3")?];
-    for member in &members {
-        member.says(&["ready to serve client requests"]).await?;
-    }
-    let file = site
-        .shop
-        .localize(&blocks(PAIR, "toml")?.concat(), ["db1", "db2"]);
-    std::fs::write(site.directory.path().join("covenant.toml"), file)?;
-    let checks = site.sh(&blocks(PAIR, "sh")?.concat()).exits(0).await?;
-    checks.says(&["host1 can start", "host2 can start"])?;
-    site.is_checked_without_warnings().await?;
-    let _pair = tokio::try_join!(start(site.unit("host1")?), start(site.unit("host2")?))?;
-    let as_admin =
-        "export COVENANT_TLS_DIR=pki/operator-admin COVENANT_ENDPOINT=https://host1:7400,https://host2:7400";
-    eventually(async || {
-        let cluster = site.sh(&format!(
-            "{as_admin}; covenant status >&2; covenant cluster list -o json"
-        ));
-        cluster
-            .exits(0)
-            .await?
-            .json()?
-            .row("members", "role=STANDBY")
-            .map(drop)
-    })
-    .await?;
+    Site::new(&python).await.map(Some)
+}
 
+#[tokio::test]
+async fn the_page_gives_tls_a_standby_alerts_and_a_backup_as_root() -> Result<()> {
+    let Some(site) = site().await? else { return Ok(()) };
+    let _pair = site.start_pair(&blocks(PAIR, "toml")?.concat()).await?;
     let ordered = site
         .sh(&blocks("## Place an order", "sh")?.concat())
         .exits(0)
@@ -251,7 +220,7 @@ async fn the_page_gives_tls_a_standby_alerts_and_a_backup_as_root() -> Result<()
     ordered.prints(&["placed order 1", "order-17"])?;
     // The owner is another one now, so one of the two orders has gone to the second address.
     let again =
-        format!("{as_admin}; sed s/order-17/order-18/ order.py | COVENANT_TLS_DIR=pki/caller-shop python -");
+        format!("{AS_ADMIN}; sed s/order-17/order-18/ order.py | COVENANT_TLS_DIR=pki/caller-shop python -");
     site.sh(&again).exits(0).await?;
     site.shop.has_sold(2).await?;
     for host in ["host1", "host2"] {
@@ -263,9 +232,66 @@ async fn the_page_gives_tls_a_standby_alerts_and_a_backup_as_root() -> Result<()
         site.sh(&visit).exits(0).await?.prints(&["The key took effect"])?;
     }
     tokio::try_join!(
-        site.keeps_others_out(),
+        site.hides_its_passwords(),
         site.is_watched(),
         site.backs_up_and_restores()
     )?;
     site.shop.knows_one_log().await
+}
+
+#[cfg(feature = "long")]
+mod long {
+    use super::*;
+
+    const CERTIFICATES: &str = "## Give etcd its certificates";
+
+    impl Site {
+        fn etcd(&self, host: &str) -> Result<Process> {
+            let variables = blocks(CERTIFICATES, "ini")?.concat().replace('\n', " ");
+            let (at, all) = (
+                address(host),
+                ["e1", "e2", "e3"]
+                    .map(|one| format!("{one}=https://{one}:2380"))
+                    .join(","),
+            );
+            let script = format!(
+            "install -d -o etcd /var/lib/etcd
+             {variables} exec setpriv --reuid etcd --regid etcd --clear-groups --pdeathsig KILL etcd --name {host} \
+             --data-dir /var/lib/etcd --initial-cluster {all} --listen-client-urls https://{at}:2379 \
+             --advertise-client-urls https://{host}:2379 --listen-peer-urls https://{at}:2380 \
+             --initial-advertise-peer-urls https://{host}:2380"
+        );
+            self.ssh(host, &script).spawn()
+        }
+    }
+
+    #[tokio::test]
+    async fn the_pair_also_runs_on_an_etcd_that_keeps_applications_out_as_root() -> Result<()> {
+        let Some(site) = site().await? else { return Ok(()) };
+        site.sh(&blocks(CERTIFICATES, "sh")?.concat()).exits(0).await?;
+        let members = [site.etcd("e1")?, site.etcd("e2")?, site.etcd("e3")?];
+        for member in &members {
+            member.says(&["ready to serve client requests"]).await?;
+        }
+        let mut file = blocks(PAIR, "toml")?.concat();
+        let table = file
+            .find("[cluster]")
+            .zip(file.find("[page]"))
+            .context("no tables")?;
+        file.replace_range(table.0..table.1, &(blocks(CERTIFICATES, "toml")?.concat() + "\n"));
+        let _pair = site.start_pair(&file).await?;
+        site.sh(&blocks("## Place an order", "sh")?.concat())
+            .exits(0)
+            .await?;
+        site.shop.has_sold(1).await?;
+        let forge = "etcdctl --endpoints https://e1:2379 --dial-timeout 1s --command-timeout 2s --cacert ca.crt --cert tls.crt \
+                 --key tls.key put /other forged";
+        let with = |identity: &str| site.sh(&format!("cd pki/{identity}; {forge}"));
+        eventually(async || with("coordinator-main").exits(0).await).await?;
+        ensure!(
+            with("caller-shop").await?.code != Some(0),
+            "etcd admits an application"
+        );
+        Ok(())
+    }
 }
