@@ -12,6 +12,7 @@ use covenant_journal::{ImageError, Journal, Options, open_store, set_role};
 
 use crate::log::{Log, Mark, REWRITING, State, UNFINISHED, WENT_BACK};
 use crate::replica::{Position, audit_once, decode, each_batch, place};
+use crate::store::Change;
 use crate::{Error, REPLICA_ROLE, Replica, Settings, fold};
 
 const PLAIN_ROLE: &str = "coordinator";
@@ -106,7 +107,7 @@ impl Copier {
             .filter(|mark| state.head.is_some_and(|head| head.log == mark.log));
         let mark = match (ours, state.closed.as_deref()) {
             (Some(mark), Some(UNFINISHED)) => mark,
-            (Some(_), None) if !is_plain => return Ok(state.start == 0),
+            (Some(_), None) if !is_plain => return Ok(state.start == 0 || self.settings.is_postgres()),
             _ if is_plain => return Err(self.has_log_already()),
             _ => return Err(self.not_continued()),
         };
@@ -231,6 +232,13 @@ impl Copier {
             .mark()
             .filter(|mark| state.head.is_some_and(|head| head.log == mark.log));
         let end = end.ok_or_else(|| self.not_continued())?;
+        let recorded = state.owner.as_ref().and_then(|owner| owner.place.as_ref());
+        if let (Some(Change::Hosts), Some(place), None) = (state.change(), recorded, &state.closed) {
+            let hosts = place.hosts.join(",");
+            return Err(self.refusal(&format!(
+                "may lack decisions, because its coordinators know it as {hosts}; use their URL"
+            )));
+        }
         // Out of the store, nothing would remember the doubt.
         if state.has_gone_back()
             || (state.closed.is_none() && (state.change().is_some() || state.unchecked.is_some()))

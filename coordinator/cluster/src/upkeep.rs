@@ -83,9 +83,11 @@ async fn heartbeat(member: &Member, owner: &Owner, is_doubted: bool) -> Result<S
 
 async fn tidy(leadership: Weak<Tenure>) -> Option<()> {
     // The revision up to which the next compaction goes, with the log's end and the time at that revision.
-    let (mut planned, mut start) = (None, 0);
+    let (mut planned, mut start, mut is_behind) = (None, 0, false);
     loop {
-        tokio::time::sleep(TIDY_PERIOD).await;
+        if !is_behind {
+            tokio::time::sleep(TIDY_PERIOD).await;
+        }
         let leadership = leadership.upgrade().filter(|leadership| leadership.lasts())?;
         let (member, log, settings) = (
             &leadership.member,
@@ -102,9 +104,12 @@ async fn tidy(leadership: Weak<Tenure>) -> Option<()> {
             )
         };
         start = state.start.max(start);
+        let before = start;
         if needless > start {
             start = trim(&leadership, start, needless).await?;
         }
+        // One fold in each period is slower than a full load.
+        is_behind = settings.is_postgres() && start > before && needless > start + MAX_TRIM_BYTES;
         if let Some(address) = gone {
             leadership.insist(|| log.forget(&address)).await?;
         }

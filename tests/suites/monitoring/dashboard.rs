@@ -17,21 +17,25 @@ async fn database_with_a_prepared_branch(cluster: &Cluster) -> Result<(Process, 
     Ok((agent, orders))
 }
 
-#[tokio::test]
-async fn every_query_of_the_dashboard_has_an_answer() -> Result<()> {
+fn queries() -> Result<Vec<String>> {
     let text = std::fs::read_to_string(repository().join("deploy/grafana/covenant.json"))?;
     let dashboard: Value = serde_json::from_str(&text)?;
     let panels = dashboard["panels"].as_array().context("it has panels")?;
     let targets = panels.iter().filter_map(|panel| panel["targets"].as_array());
-    let queries: Vec<&str> = targets
+    let queries: Vec<String> = targets
         .flatten()
-        .filter_map(|target| target["expr"].as_str())
+        .filter_map(|target| target["expr"].as_str().map(str::to_owned))
         .collect();
     ensure!(
         queries.len() >= panels.len(),
         "each panel asks something: {queries:?}"
     );
+    Ok(queries)
+}
 
+#[tokio::test]
+async fn every_query_of_the_dashboard_has_an_answer() -> Result<()> {
+    let queries = queries()?;
     let plan = watched_plan()?.with(Who::LedgerB, |launch| launch.crash_at("p.vote.sent:T"));
     let mut cluster = plan.start().await?;
     std::fs::write(

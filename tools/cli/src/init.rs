@@ -23,8 +23,8 @@ pub(crate) enum Init {
 #[derive(clap::Args, Clone, Copy, Default)]
 pub(crate) struct InitArgs {
     /// Create a store if there is none, even in the default directory or in one whose name looks like a mistake. An
-    /// existing store is opened, never replaced. A coordinator with --log needs this flag once, to create the log on
-    /// etcd.
+    /// existing store is opened, never replaced. A coordinator with --log needs this flag once, to create the
+    /// shared log.
     #[arg(long)]
     pub(crate) init: bool,
     /// Never create a store. Set this after the first start, so that the server fails to start if its volume is not

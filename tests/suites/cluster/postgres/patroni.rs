@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
+use std::time::Instant;
 
 use covenant_tests::databases::{Session, with_programs};
 use covenant_tests::etcd::Etcd;
@@ -46,6 +47,7 @@ impl Node {
                 "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
                 "pg_hba": ["host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"],
                 "parameters": {"unix_socket_directories": ""},
+                "basebackup": {"checkpoint": "fast"},
             },
         });
         std::fs::write(directory.path().join("patroni.yml"), settings.to_string())?;
@@ -82,7 +84,9 @@ impl Node {
                 self.api
             ))
         };
+        let began = Instant::now();
         let passed = wait_until(role, FAILOVER_LIMIT, async || ask().exits(0).await).await;
+        eprintln!("a node was {role} after {:.1?}", began.elapsed());
         passed.map(drop).with_context(|| self.process.tail())
     }
 }
@@ -168,8 +172,9 @@ impl Orders {
     }
 
     async fn advance(&mut self) -> Result<()> {
-        let goal = *self.committed.borrow() + 100;
+        let (goal, began) = (*self.committed.borrow() + 100, Instant::now());
         tokio::time::timeout(FAILOVER_LIMIT, self.committed.wait_for(|count| *count >= goal)).await??;
+        eprintln!("100 orders took {:.1?}", began.elapsed());
         Ok(())
     }
 

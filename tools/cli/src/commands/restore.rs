@@ -196,7 +196,7 @@ pub(crate) async fn relocate(args: MoveArgs) -> Result<Exit, Failure> {
         }
         if is_replica(directory) {
             let why = format!(
-                "{} is a replica of a log on etcd, and may lack decisions. Start a standby on the new host, or leave etcd with \
+                "{} is a replica of a shared log, and may lack decisions. Start a standby on the new host, or move the log out with \
                  `covenant log copy`",
                 directory.display()
             );

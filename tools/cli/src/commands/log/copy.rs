@@ -235,7 +235,7 @@ async fn back_up(args: &Args, copier: &Arc<Copier>, owner: Option<String>) -> Re
         (Ok(()), _) => file.copy_stopped(&directory, false).await?,
         (Err(Error::NoPeer(_)), Some(owner)) => {
             say(&format!(
-                "only replicas have the log's history, so {owner} is asked; if it has stopped, use `covenant backup --data-dir`"
+                "the store did not give the log's history, so {owner} is asked; if it has stopped, use `covenant backup --data-dir`"
             ));
             file.download(&owner, "coordinator").await?
         }
@@ -283,7 +283,7 @@ fn failure(error: Error) -> Failure {
         }
         Error::NoPeer(why) => {
             failure.message = format!(
-                "etcd has only the end of the log ({why}); give the last owner's data directory as --to, or to `covenant backup --data-dir`"
+                "the store did not give the whole log ({why}); give the last owner's data directory as --to, or to `covenant backup --data-dir`"
             );
         }
         _ => {}
