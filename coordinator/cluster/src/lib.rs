@@ -30,6 +30,7 @@ mod start;
 mod store;
 mod upkeep;
 mod view;
+mod witness;
 
 pub use accidents::Acceptance;
 pub use copy::Copier;

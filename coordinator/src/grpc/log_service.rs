@@ -1,6 +1,7 @@
 //! LogService: goes on with a log in PostgreSQL whose end is in doubt (H12 to H14).
 
-use covenant_agent::xa::{MAX_EXPLAINED, Tag, XaId};
+use covenant_agent::MAX_EXPLAINED;
+use covenant_agent::xa::{Tag, XaId};
 use covenant_cluster::Acceptance;
 use covenant_codec::Audited;
 use covenant_net::Peer;

@@ -179,7 +179,7 @@ impl Coordinator {
                 .split(' ')
                 .filter_map(Tag::parse)
                 .collect();
-            let is_unchecked = response.metadata().contains_key(xa::UNCHECKED_HEADER);
+            let is_unchecked = response.metadata().contains_key(covenant_agent::UNCHECKED_HEADER);
             Ok(response.map(|log| (log, lease_ms.unwrap_or(DEFAULT_LEASE_MS), awaited, is_unchecked)))
         };
         let (log, lease_ms, awaited, is_unchecked) = self.call(ask).await?;

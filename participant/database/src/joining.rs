@@ -4,11 +4,11 @@ mod inventory;
 
 use std::time::Duration;
 
-use covenant_agent::BranchId;
 use covenant_agent::attestation::Judge;
 use covenant_agent::joining::{self, Holder, Joining, Steps};
 use covenant_agent::progress::{Coverage, Progress, Row, Stop};
-use covenant_agent::xa::{MAX_DURATION_MS, MAX_EXPLAINED, Tag, XaId};
+use covenant_agent::xa::{MAX_DURATION_MS, Tag, XaId};
+use covenant_agent::{BranchId, MAX_EXPLAINED};
 use covenant_codec::{frame, ids};
 use covenant_proto::v1::{JoinRequest, JoinResponse};
 use covenant_rules::{Hello, Incarnation, Lineage, Lsn, Millis, Xid};

@@ -37,7 +37,7 @@ pub mod xa;
 pub use branch::{BranchId, Marks};
 pub use event::{Answer, Effect, Event, Finding, Request, Task};
 pub use fencing::{Abandoned, Leftover, may_fence};
-pub use lost_tail::LostTail;
+pub use lost_tail::{LostTail, MAX_EXPLAINED, UNCHECKED_HEADER};
 pub use machine::{Agent, Limits};
 pub use overdue::Overdue;
 pub use verdict::{Undecided, Verdict};

@@ -8,6 +8,12 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use covenant_rules::coordinator::Coordinator;
 use covenant_rules::{Hello, Lsn, Name};
 
+/// With this header, GetLog asks an agent to show its proofs before its Hello (H13).
+pub const UNCHECKED_HEADER: &str = "covenant-unchecked";
+
+/// The most proofs that it shows in one call.
+pub const MAX_EXPLAINED: usize = 500;
+
 /// The most names that are remembered although the log does not know them.
 const MAX_UNKNOWN_NAMES: usize = 4_096;
 

@@ -49,12 +49,6 @@ pub const LEASE_HEADER: &str = "covenant-lease-ms";
 /// The header of GetLog's response with the tags of absent agents that a transaction waits for, with spaces between them.
 pub const AWAITED_HEADER: &str = "covenant-awaited";
 
-/// With this header, GetLog asks an agent to show its proofs before its Hello (H13).
-pub const UNCHECKED_HEADER: &str = "covenant-unchecked";
-
-/// The most proofs that it shows in one call.
-pub const MAX_EXPLAINED: usize = 500;
-
 /// The header of TakeLookup with the milliseconds for which it may wait for a lookup.
 pub const WAIT_HEADER: &str = "covenant-wait";
 

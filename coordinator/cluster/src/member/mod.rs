@@ -11,11 +11,11 @@ use std::time::Duration;
 use covenant_net::Credentials;
 use covenant_proto::v1::{ClusterMember, ClusterView, LackedDatabase, MemberRole};
 
-use crate::accidents::Witness;
 use crate::log::{Log, Owner, Presence};
 use crate::settings::given;
 use crate::space::Space;
 use crate::view::View;
+use crate::witness::Witness;
 use crate::{Databases, Error, Replica, Settings, lock};
 pub use leadership::Tenure;
 

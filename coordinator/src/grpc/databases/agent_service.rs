@@ -4,8 +4,8 @@
 //! queue.
 
 use covenant_agent::attestation::ROLE_HEADER;
-use covenant_agent::xa::{AWAITED_HEADER, Tag, UNCHECKED_HEADER, XaId};
-use covenant_agent::{Undecided, Verdict};
+use covenant_agent::xa::{AWAITED_HEADER, Tag, XaId};
+use covenant_agent::{UNCHECKED_HEADER, Undecided, Verdict};
 use covenant_codec::ids;
 use covenant_net::{Peer, Role};
 use covenant_proto::v1::agent_service_server::AgentService;

@@ -4,7 +4,7 @@ mod accidents;
 mod around;
 mod cold_starts;
 #[cfg(feature = "long")]
-mod patroni;
+mod long;
 mod requests;
 
 use covenant_client::Client;
