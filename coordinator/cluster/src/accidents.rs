@@ -97,7 +97,9 @@ impl Member {
             }
         };
         Err(Error::Moved(format!(
-            "the log's database {what}. If no other copy of it is in use, run `covenant log accept --reason WHY`"
+            "the log's database {what}. If no other copy of it is in use, run `covenant log accept --endpoint {} \
+             --reason WHY`",
+            self.address
         )))
     }
 

@@ -47,7 +47,8 @@ fn name(config: &Config) -> String {
 }
 
 fn hosts(url: &str) -> Result<Hosts, Error> {
-    let hosts = Hosts::parse(url).map_err(|why| Error::Settings(format!("the log's URL: {why}")))?;
+    let hosts =
+        Hosts::parse(url).map_err(|why| Error::Settings(format!("the log's URL or password file: {why}")))?;
     let first = &hosts.all()[0];
     if first.get_hosts().is_empty() && first.get_hostaddrs().is_empty() {
         let why = "the log's URL names no host; give postgres://USER@HOST:PORT/DATABASE";

@@ -25,6 +25,9 @@ struct Arguments {
     /// How long each turn of load takes, in seconds.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
+    /// How many takeovers each store gets.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(4..))]
+    takeovers: u16,
     /// How many appends are made beside an old prepared transaction.
     #[arg(long, default_value_t = 200_000)]
     appends: u64,
@@ -41,7 +44,7 @@ async fn main() -> Result<()> {
     let arguments = Arguments::parse();
     (arguments.binary.as_deref()).map_or_else(report::build, covenant_tests::binary::use_binary)?;
     let figures = json!({
-        "beside_etcd": beside_etcd(arguments.seconds).await?,
+        "beside_etcd": beside_etcd(arguments.seconds, arguments.takeovers.into()).await?,
         "append": append(arguments.appends).await?,
         "cold_start": cold_start(arguments.outcomes).await?,
     });
@@ -60,7 +63,7 @@ fn compared([etcd, postgres]: &[Vec<f64>; 2], summary: fn(&[f64]) -> f64) -> Val
 }
 
 /// Each store survives the loss of one server: etcd has three members, and PostgreSQL a synchronous standby.
-async fn beside_etcd(seconds: u64) -> Result<Value> {
+async fn beside_etcd(seconds: u64, takeovers: usize) -> Result<Value> {
     let (etcd, log, standby) = tokio::try_join!(
         Etcd::start(3, ""),
         Database::plain_postgres("log", &[]),
@@ -80,8 +83,8 @@ async fn beside_etcd(seconds: u64) -> Result<Value> {
             compared(&rates, |all| all.iter().sum::<f64>() / all.len() as f64);
     }
     let mut stalls = [Vec::new(), Vec::new()];
-    for (number, store) in TURNS.repeat(6).into_iter().enumerate() {
-        progress("takeovers");
+    for (number, store) in TURNS.repeat(takeovers / 4).into_iter().enumerate() {
+        report::counted("takeovers", number, 2 * takeovers);
         stalls[store].push(stall_ms(&mut pairs[store], number).await?);
     }
     figures["median_takeover_ms"] = compared(&stalls, |all| percentile(all, 50));

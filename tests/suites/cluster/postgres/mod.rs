@@ -133,7 +133,7 @@ async fn command_for(member: &Server, code: &str) -> Result<Cmd> {
         .split('`')
         .find_map(|part| part.strip_prefix("covenant log accept"));
     let flags = line.with_context(|| said.clone())?;
-    Ok(covenant(format!("log accept --yes {flags}")).env("COVENANT_ENDPOINT", member.url()))
+    Ok(covenant(format!("log accept --yes {flags}")))
 }
 
 /// Waits until `covenant status` lists this code, and returns its detail.
