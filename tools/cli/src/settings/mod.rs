@@ -371,8 +371,11 @@ impl Settings {
                 self.set(&key, text, origin)
             };
         }
-        let renamed = |key: &String| Some(format!("cluster.{}", key.strip_prefix("etcd.")?));
-        let keys = [keys.clone(), keys.iter().filter_map(renamed).collect()].concat();
+        // A variable such as COVENANT_CLUSTER may be the user's own, and has always been ignored.
+        let keys = match name.starts_with("CLUSTER__") {
+            true => Vec::from_iter(keys.iter().map(|key| key.replacen("etcd.", "cluster.", 1))),
+            false => keys,
+        };
         let Some(meant) = meant_variable(name, &keys) else {
             self.ignored.push(format!("{PREFIX}{name}"));
             return Ok(());

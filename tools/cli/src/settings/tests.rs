@@ -26,9 +26,10 @@ fn an_empty_variable_does_not_turn_tls_off() {
 
 #[test]
 fn a_stray_variable_is_ignored_and_a_near_miss_is_refused() {
-    let stray = "COVENANT_HOME=/ COVENANT_IMAGE_TAG=x COVENANT_USER=me COVENANT_VERSION=1";
+    let stray = "COVENANT_HOME=/ COVENANT_IMAGE_TAG=x COVENANT_USER=me COVENANT_VERSION=1 \
+                 COVENANT_CLUSTER=prod COVENANT_CLUSTER_URL=x";
     let settings = load(b"", &format!("{stray} COVENANT_PORT=tcp://10.0.0.1:7400")).unwrap();
-    assert_eq!(settings.ignored.len(), 4, "{:?}", settings.ignored);
+    assert_eq!(settings.ignored.len(), 6, "{:?}", settings.ignored);
     for (typed, meant) in [
         ("DATADIR", "DATA_DIR"),
         ("TLS_DRI", "TLS_DIR"),
@@ -36,6 +37,7 @@ fn a_stray_variable_is_ignored_and_a_near_miss_is_refused() {
         ("DRAIN_MS", "SESSIONS__DRAIN_MS"),
         ("LOG__DRAIN_MS", "SESSIONS__DRAIN_MS"),
         ("ETCD__ADDRESS", "ETCD__"),
+        ("CLUSTER__LEASE", "CLUSTER__"),
     ] {
         let message = load(b"", &format!("COVENANT_{typed}=1")).unwrap_err();
         assert!(
