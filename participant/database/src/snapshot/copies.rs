@@ -27,12 +27,15 @@ const SERVER: Both = [
      @@collation_database",
 ];
 
-/// The roles that a dump names. It leaves out the coordinator's log.
+/// The schema of a coordinator's log. An application may have an older schema of its own with that name.
+const LOG: &str = "SELECT relnamespace FROM pg_class WHERE relnamespace = to_regnamespace('covenant_log') \
+    AND relname = 'document' AND relnamespace IN (SELECT pronamespace FROM pg_proc WHERE 'fold_keys' = ANY (proargnames))";
+
+/// The roles that a dump names. It leaves out the objects in `log`.
 const ROLES: &str = "SELECT DISTINCT pg_get_userbyid(refobjid) FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass \
     AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) \
-    AND objid NOT IN (SELECT oid FROM pg_namespace WHERE nspname = 'covenant_log' \
-    UNION ALL SELECT oid FROM pg_class WHERE relnamespace = to_regnamespace('covenant_log') \
-    UNION ALL SELECT oid FROM pg_proc WHERE pronamespace = to_regnamespace('covenant_log'))";
+    AND objid NOT IN (TABLE log UNION ALL SELECT oid FROM pg_class WHERE relnamespace IN (TABLE log) \
+    UNION ALL SELECT oid FROM pg_proc WHERE pronamespace IN (TABLE log))";
 
 const NOT_COVERED: Both = [
     "SELECT oid::regclass FROM pg_class WHERE relkind = 'f'",
@@ -197,10 +200,17 @@ impl Reader {
         Ok(barriers)
     }
 
+    /// Whether a coordinator keeps its log here, in the schema `covenant_log`.
+    pub async fn has_log(&mut self) -> Result<bool, Error> {
+        Ok(!self.values([LOG, NO_ROWS]).await?.is_empty())
+    }
+
     /// Describes the database's content.
     pub async fn contents(&mut self) -> Result<Contents, Error> {
         Ok(Contents {
-            roles: self.values([ROLES, NO_ROWS]).await?,
+            roles: self
+                .values([&format!("WITH log AS ({LOG}) {ROLES}"), NO_ROWS])
+                .await?,
             barriers: self.barriers().await?,
             tables_outside: self.values(NOT_COVERED).await?,
             slots: self.values([SLOTS, NO_ROWS]).await?,

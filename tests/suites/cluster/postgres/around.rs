@@ -14,7 +14,15 @@ async fn one_file_puts_the_log_into_an_applications_database_and_a_site_backup_l
     });
     let (orders, passwords) = (&shop.orders, path("orders.password"));
     let login = format!("url = {:?}\npassword_file = {passwords:?}", orders.url());
-    let file = format!("init = 'once'\n[cluster]\n{login}\n[databases.orders]\n{login}\n");
+    // This application has a schema of its own with the log's name.
+    let other = orders.another("other").await?;
+    let own = "CREATE SCHEMA covenant_log; CREATE TABLE covenant_log.document AS SELECT 7 AS id";
+    other.admin(&format!("SET ROLE {USER}; {own}")).await?;
+    let file = format!(
+        "init = 'once'\n[cluster]\n{login}\n[databases.orders]\n{login}\n\
+         [databases.other]\nurl = {:?}\npassword_file = {passwords:?}\n",
+        other.url()
+    );
     std::fs::write(path("covenant.toml"), file)?;
     let run = |line: &str| {
         covenant(line)
@@ -26,7 +34,9 @@ async fn one_file_puts_the_log_into_an_applications_database_and_a_site_backup_l
     check(0, &["will get a new log"]).await?;
     let c1 = Launch::coordinator(&path("c1"))?.variable("COVENANT_CONFIG", path("covenant.toml").display());
     let c1 = c1.watched()?.start().await?;
-    eventually(async || describe(&Client::new(&c1.url())?, "orders").await).await?;
+    for name in ["orders", "other"] {
+        eventually(async || describe(&Client::new(&c1.url())?, name).await).await?;
+    }
     check(0, &["has a log"]).await?;
     eventually(async || {
         let listed = c1.json(0, "cluster list").await?;
@@ -39,12 +49,16 @@ async fn one_file_puts_the_log_into_an_applications_database_and_a_site_backup_l
 
     let backup = run("backup --site --to site").env("COVENANT_ENDPOINT", c1.url());
     backup.exits(0).await?;
-    let copy = orders.another("copy").await?;
-    let restore = format!(
-        "restore --from site --data-dir restored --reason test --database orders={}?password_file=orders.password",
-        copy.url()
+    let (copy, other_copy) = (orders.another("copy").await?, orders.another("other_copy").await?);
+    let mut restore = covenant("restore --from site --data-dir restored --reason test");
+    for (name, url) in [("orders", copy.url()), ("other", other_copy.url())] {
+        restore = restore.arg(format!("--database={name}={url}?password_file=orders.password"));
+    }
+    restore.dir(&directory).exits(0).await?;
+    assert_eq!(
+        other_copy.number("SELECT id FROM covenant_log.document").await?,
+        7
     );
-    covenant(restore).dir(&directory).exits(0).await?;
     let schemas = copy
         .rows("SELECT nspname FROM pg_namespace WHERE nspname LIKE 'covenant%'")
         .await?;

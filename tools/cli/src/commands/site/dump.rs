@@ -30,10 +30,11 @@ const FIRST_TABLE: &[u8] = b"\nCREATE TABLE ";
 const PIECE_BYTES: usize = 64 << 10;
 
 /// The options that decide what a dump contains.
-pub(super) fn options(product: &str, with_history: bool) -> String {
+pub(super) fn options(product: &str, with_history: bool, has_log: bool) -> String {
     match product {
         // A restored subscription would name the original's replication slot. The backup has its own copy of the log.
-        POSTGRES => "--no-subscriptions --exclude-schema=covenant_log".into(),
+        POSTGRES if has_log => "--no-subscriptions --exclude-schema=covenant_log".into(),
+        POSTGRES => "--no-subscriptions".into(),
         MARIADB if with_history => format!("{MYSQL_DUMP} --dump-history"),
         MARIADB => MYSQL_DUMP.into(),
         // To read its GTIDs, MySQL's program would lock the whole server.
@@ -49,6 +50,7 @@ pub(super) struct Source<'a> {
     program: Program,
     /// MariaDB's program dumps the history of all tables or of none, and fails at one that is versioned by transaction.
     with_history: bool,
+    has_log: bool,
     before: Schema,
 }
 
@@ -90,6 +92,7 @@ impl<'a> Source<'a> {
         Ok(Self {
             before: Schema::read(&mut reader).await?,
             with_history: !reader.versions_by_transaction().await.map_err(failed)?,
+            has_log: reader.has_log().await.map_err(failed)?,
             database,
             reader,
             server,
@@ -98,7 +101,10 @@ impl<'a> Source<'a> {
     }
 
     fn start(&self, more: &str) -> Result<Running, Failure> {
-        let options = format!("{} {more}", options(&self.server.product, self.with_history));
+        let options = format!(
+            "{} {more}",
+            options(&self.server.product, self.with_history, self.has_log)
+        );
         self.program
             .start(("BACKUP_FAILED", self.reader.name()), self.database, &options)
     }

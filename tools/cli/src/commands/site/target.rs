@@ -180,13 +180,14 @@ impl<'a> Target<'a> {
             ));
         }
         reader.check_sees_all().await.map_err(failed)?;
+        let has_log = reader.has_log().await.map_err(failed)?;
         reader.close().await;
         say(&format!("comparing {name} with its dump"));
         let (label, dumper) = (
             ("RESTORE_TARGET", name),
             Program::find(Job::Dump, product, &self.server.version)?,
         );
-        let options = super::dump::options(product, dumped.contents.without_history.is_empty());
+        let options = super::dump::options(product, dumped.contents.without_history.is_empty(), has_log);
         let running = dumper.start(label, self.database, &options)?;
         let mut copy = if let Some(script) = script {
             let mut copy = self.new_script();
