@@ -46,8 +46,22 @@ impl Member {
                 "the replica of {best} has more of the log; give that address as --endpoint"
             ));
         }
-        if self.replica.offset().is_none() {
-            return Err("this coordinator is still loading the log; try again".to_owned());
+        let is_rewriting = state.closed.as_deref() == Some(REWRITING);
+        let refusal = match self.replica.offset() {
+            None if is_rewriting => Some(
+                "writing the log again was interrupted, and only a coordinator that has its directory can finish that; \
+                 without one, restore a backup",
+            ),
+            None => Some("this coordinator is still loading the log; try again"),
+            // The replica would take the place of the only copy of the later decisions.
+            Some(own) if accepted == Acceptance::WentBack && !is_rewriting && own < state.end() => Some(
+                "the database has more of the log than this replica; start a coordinator on an empty directory, and \
+                 give its address as --endpoint",
+            ),
+            Some(_) => None,
+        };
+        if let Some(why) = refusal {
+            return Err(why.to_owned());
         }
         if let Some(entry) = audit(accepted) {
             lock(&self.witness).accepted = Some((Accident::of(&state), entry));

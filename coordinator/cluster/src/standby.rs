@@ -110,6 +110,10 @@ impl Member {
         };
         if state.has_gone_back() && matches!(is_at_end, Ok(true) | Err(Error::WentBack(_))) {
             follower.reset();
+            if is_at_end.is_err() && self.replica.offset().is_none() {
+                // The rest of a half-loaded replica is lost, so it must load what the log still has.
+                self.replica.clear()?;
+            }
             return self.rewrite_if_accepted(&state).map(|()| None);
         }
         if !is_at_end? {
@@ -174,6 +178,9 @@ impl Member {
     /// Applies the batches that were read, and returns the replica's new end.
     fn follow(&self, state: &State, mut mark: Mark, follower: &mut dyn Follower) -> Result<Mark, Error> {
         let whole_at = self.replica.position().map_or(0, |position| position.whole_at);
+        if whole_at > state.end() && state.place.is_some() {
+            return Err(self.close_lost(state, mark));
+        }
         if whole_at > state.end() || (state.batches.is_empty() && state.head != Some(mark)) {
             return self.not_continued(state, mark);
         }

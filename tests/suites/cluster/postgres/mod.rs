@@ -5,6 +5,7 @@ mod around;
 mod cold_starts;
 #[cfg(feature = "long")]
 mod long;
+mod replicas;
 mod requests;
 
 use covenant_client::Client;
