@@ -109,6 +109,11 @@ impl Sagas {
         }
     }
 
+    /// Lets the sagas that are yet to be recovered wait for the participants' proofs (H13).
+    pub(crate) fn pause(&mut self) {
+        self.replay.iter_mut().for_each(Replay::pause);
+    }
+
     /// Starts the machine, unless it runs already.
     pub(crate) fn recover(
         &mut self,

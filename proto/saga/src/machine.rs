@@ -47,6 +47,8 @@ pub struct Machine {
     budgets: Budgets,
     /// Retries in flight that a budget released.
     retrying: BTreeSet<Key>,
+    /// The recovered sagas that neither advance nor have timers yet (H13).
+    paused: BTreeSet<SagaId>,
     durable: u64,
     /// The records that are not yet durable, each with the effects that wait for it.
     appended: VecDeque<(SagaRecord, Vec<Effect>)>,
@@ -75,8 +77,10 @@ impl Machine {
             now,
             ..Self::default()
         };
+        let is_paused = replay.is_paused;
         for (record, is_latest) in replay.into_open() {
             let id = SagaId::from(record.saga_id.as_str());
+            machine.paused.extend(is_paused.then(|| id.clone()));
             let entry = machine.insert(&id, record.clone(), None);
             entry.durable = Some(record);
             let mut questions = Vec::new();
@@ -88,7 +92,7 @@ impl Machine {
                 for at in saga.runs() {
                     match (saga.run(at).state(), saga.action(at)) {
                         (StepState::Running, Some(_)) => saga.answer_try(at, Answer::Interrupted),
-                        (StepState::Running, None) => {
+                        (StepState::Running, None) if !is_paused => {
                             questions.push(Effect::Call(saga.call(at, true, &key_lengths)))
                         }
                         _ => {}
@@ -99,6 +103,35 @@ impl Machine {
         }
         let effects = std::mem::take(&mut machine.effects);
         (machine, effects)
+    }
+
+    /// Whether this saga waits for [`Machine::resume`]. Requests that would change it must wait too.
+    #[must_use]
+    pub fn is_paused(&self, id: &str) -> bool {
+        self.paused.contains(id)
+    }
+
+    /// Whether any saga waits for [`Machine::resume`].
+    #[must_use]
+    pub fn has_paused(&self) -> bool {
+        !self.paused.is_empty()
+    }
+
+    /// Ends the recovery of the sagas of a [paused](Replay::pause) replay.
+    pub fn resume(&mut self, now: UnixMillis) -> Vec<Effect> {
+        self.now = self.now.max(now);
+        let key_lengths = self.key_lengths.clone();
+        for id in std::mem::take(&mut self.paused) {
+            let questions = self.change(&id, false, |saga| {
+                let running = saga
+                    .runs()
+                    .filter(|at| saga.run(*at).state() == StepState::Running);
+                Vec::from_iter(running.map(|at| saga.call(at, true, &key_lengths)))
+            });
+            self.effects
+                .extend(questions.into_iter().flatten().map(Effect::Call));
+        }
+        std::mem::take(&mut self.effects)
     }
 
     /// Takes one event, and returns what to do.
@@ -287,9 +320,13 @@ impl Machine {
             .unwrap_or_else(|| Box::new(Saga::of(&entry.latest)));
         saga.now = self.now;
         let (before, result) = (saga.state, edit(&mut saga));
-        saga.advance();
+        let is_paused = self.paused.contains(id);
+        if !is_paused {
+            saga.advance();
+        }
         let change = std::mem::take(&mut saga.change);
-        if change.needs_record {
+        // A saga that got stuck during a pause changes only its state afterwards.
+        if change.needs_record || saga.state != before {
             let mut record = saga.record();
             self.bytes = self.bytes + record.progress.len() - entry.latest.progress.len();
             entry.latest = SagaRecord {
@@ -315,7 +352,9 @@ impl Machine {
             self.counts.failed_compensations += change.failed_compensations;
             self.counts.count_end(before, &saga);
         }
-        entry.schedule(&saga, &mut self.deadlines, &mut self.budgets);
+        if !is_paused {
+            entry.schedule(&saga, &mut self.deadlines, &mut self.budgets);
+        }
         let is_calling = saga
             .progress
             .runs

@@ -14,6 +14,7 @@ pub struct Replay {
     open: BTreeMap<SagaId, (SagaRecord, Option<u64>)>,
     /// The number of damaged records whose saga is unknown.
     unreadable: u64,
+    pub(crate) is_paused: bool,
 }
 
 impl Replay {
@@ -42,6 +43,11 @@ impl Replay {
             ..SagaRecord::default()
         };
         self.open.entry(id.into()).or_insert((unknown, None)).1 = None;
+    }
+
+    /// H13: the log may lack its end, so these sagas must do nothing until [`Machine::resume`](crate::Machine::resume).
+    pub fn pause(&mut self) {
+        self.is_paused = true;
     }
 
     /// N9: halts each saga that has a step anywhere but at the services that were restored with the log, because it may

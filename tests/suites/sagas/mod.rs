@@ -12,7 +12,7 @@ mod inputs;
 mod keeping;
 mod lost;
 mod orders;
-mod played;
+pub(crate) mod played;
 mod provider_mock;
 mod provider_statuses;
 mod reservations;

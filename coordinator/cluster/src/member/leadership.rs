@@ -36,6 +36,7 @@ pub struct Tenure {
     is_over: watch::Sender<bool>,
     pub(crate) is_full: AtomicBool,
     unchecked: Mutex<Option<Unchecked>>,
+    began_unchecked: bool,
     format: AtomicU32,
     pending: Mutex<Pending>,
     reads_begun: AtomicU64,
@@ -64,6 +65,7 @@ impl Tenure {
             until: Mutex::new(sent),
             is_over: watch::Sender::new(false),
             is_full: AtomicBool::new(false),
+            began_unchecked: unchecked.is_some(),
             unchecked: unchecked.into(),
             format: member.replica.image.format().into(),
             pending: Mutex::new(Pending {
@@ -186,7 +188,14 @@ impl Tenure {
                 released_to: Some(successor.to_owned()),
                 ..self.owner.clone()
             };
-            match tokio::time::timeout(LEAVE_TIMEOUT, self.member.log.renew(&self.owner, &released)).await {
+            let release = async {
+                // The write of `mark_checked` ends with the leadership, so it may not have happened.
+                if self.began_unchecked && !self.is_unchecked() {
+                    self.member.log.set_unchecked(&self.owner, None).await?;
+                }
+                self.member.log.renew(&self.owner, &released).await
+            };
+            match tokio::time::timeout(LEAVE_TIMEOUT, release).await {
                 Ok(Ok(_)) => tracing::info!(successor, "this coordinator has released the log"),
                 _ => tracing::warn!(
                     "the store did not confirm the release; a standby may have to wait for the lease"

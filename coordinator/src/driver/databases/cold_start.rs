@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use covenant_agent::{BranchId, Undecided, Verdict};
 use covenant_rules::coordinator::Execute;
 use covenant_rules::{Lineage, Name, TransactionId, UnixMillis, Xid};
+use covenant_saga::Ask;
 use tonic::{Code, Status};
 
 use crate::driver::Driver;
@@ -61,6 +62,7 @@ impl Driver {
             self.databases.asked.note_hello(name);
         }
         self.databases.losses.lost_tail.forget_unexplained_proof(name);
+        self.end_cold_start_if_asked();
     }
 
     /// Whether the abort of an attempt without a record cannot be presumed yet (Q7).
@@ -79,7 +81,8 @@ impl Driver {
         (!unasked.is_empty()).then(|| {
             format!(
                 "no running coordinator knew the log's end, and {names} could not be asked about it yet. Until then, no \
-                 earlier id without an outcome is aborted. Bring each back, with an agent of this version"
+                 earlier id without an outcome is aborted, and earlier sagas wait. Bring each back, with an agent of \
+                 this version"
             )
         })
     }
@@ -124,6 +127,27 @@ impl Driver {
             return self.wait_for_proofs();
         }
         Ok(())
+    }
+
+    /// Fails if this would change a paused saga, or may repeat the start of one that the log has lost.
+    pub(crate) fn check_may_ask_saga(&self, id: &str, is_known: bool, ask: &Ask) -> Result<(), Status> {
+        match ask {
+            Ask::Start(start) if !is_known && start.created_unix_ms <= self.clock.started_at => {
+                self.wait_for_proofs()
+            }
+            Ask::Start(_) => Ok(()),
+            _ if self.sagas.machine.is_paused(id) => {
+                let ending = || {
+                    refusal::new(
+                        Code::Unavailable,
+                        "FENCES_WAIT",
+                        "the wait is just ending; try again",
+                    )
+                };
+                Err(self.wait_for_proofs().err().unwrap_or_else(ending))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn wait_for_proofs(&self) -> Result<(), Status> {

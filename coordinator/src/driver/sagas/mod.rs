@@ -76,11 +76,31 @@ impl Driver {
         if !self.machine.is_serving() {
             return;
         }
+        if self.is_unchecked() {
+            self.sagas.pause();
+        }
         let recovery = self
             .sagas
             .recover(self.machine.is_suspect(), &self.services.http.services);
         let is_first = recovery.is_some();
         self.perform_for_sagas(recovery.unwrap_or_default());
+        self.take_saga_events();
+        if is_first {
+            // There may be no participant to ask.
+            self.end_cold_start_if_asked();
+        }
+        // Only now, because one of those events may have said that the history is lost.
+        if self.sagas.machine.has_paused() && (!self.is_unchecked() || self.machine.is_suspect()) {
+            let effects = self.sagas.machine.resume(unix_millis());
+            self.perform_for_sagas(effects);
+            self.take_saga_events();
+        }
+        if is_first {
+            self.sagas.recovered_at = self.sagas.appended.back().copied().unwrap_or(0);
+        }
+    }
+
+    fn take_saga_events(&mut self) {
         while let Some(event) = self
             .sagas
             .events
@@ -88,9 +108,6 @@ impl Driver {
             .or_else(|| self.services.answers.pop_front())
         {
             self.step_sagas(event);
-        }
-        if is_first {
-            self.sagas.recovered_at = self.sagas.appended.back().copied().unwrap_or(0);
         }
     }
 

@@ -44,6 +44,7 @@ impl SagaApi {
             driver.check_takes_work()?;
             let known = driver.sagas.latest(&own).map_err(unreadable)?;
             let Prepared(ask, audit) = prepare(driver, known.as_ref())?;
+            driver.check_may_ask_saga(&own, known.is_some(), &ask)?;
             driver.ask_saga((own, known), ask, (waiter, wait), audit);
             Ok(())
         };

@@ -1,10 +1,12 @@
 //! Every coordinator loses its directory at the same moment (H11, H13).
 
+use covenant_client::v1::SagaState;
 use covenant_tests::databases::{Snapshot, start_pgbouncer};
 use covenant_tests::load::Load;
 use covenant_tests::server::free_port;
 
 use super::*;
+use crate::sagas::played::{pay, reaches, saga, start};
 
 #[tokio::test]
 async fn h11_the_database_alone_has_the_whole_log_also_behind_a_pooler() -> Result<()> {
@@ -51,6 +53,11 @@ async fn h11_the_database_alone_has_the_whole_log_also_behind_a_pooler() -> Resu
         .exits(0)
         .await
         .map(drop)
+}
+
+/// A call reports only its last try, and its own deadline may cut that one off.
+async fn must_wait<T: std::fmt::Debug>(call: impl AsyncFn() -> T) -> Result<()> {
+    eventually(async || contains(&format!("{:?}", call().await), &["could not be asked"])).await
 }
 
 #[tokio::test]
@@ -100,12 +107,8 @@ async fn h13_fences_wait_for_a_database_whose_proof_then_shows_that_the_log_went
     })
     .await?;
     let (repeat, patience) = (order.transaction()?, Duration::from_millis(500));
-    let (executed, aborted) = tokio::join!(
-        site.client.execute(&repeat, patience),
-        site.client.abort(&order.id, Some(order.created), patience)
-    );
-    contains(&format!("{executed:?}"), &["could not be asked"])?;
-    contains(&format!("{aborted:?}"), &["could not be asked"])?;
+    must_wait(async || site.client.execute(&repeat, patience).await).await?;
+    must_wait(async || site.client.abort(&order.id, Some(order.created), patience).await).await?;
     let mut new = Manual::begin(&site.client, WAIT_LIMIT)?;
     new.prepare(&site.stock, "INSERT INTO item VALUES ('new')")
         .await?;
@@ -153,4 +156,58 @@ async fn h13_a_whole_log_is_not_suspect_and_an_operator_can_end_the_wait() -> Re
         .admin("ALTER DATABASE orders ALLOW_CONNECTIONS true")
         .await?;
     site.commit("later").await
+}
+
+/// Kills every process, deletes the coordinator's directory, and starts it without its ledgers.
+async fn start_cold(cluster: &mut Cluster, restored: Option<(Snapshot, &Database)>) -> Result<()> {
+    for who in [Who::Coordinator, Who::LedgerA, Who::LedgerB] {
+        if !cluster.server(who).process().has_ended()? {
+            cluster.server(who).kill()?;
+        }
+    }
+    std::fs::remove_dir_all(cluster.coordinator.data_dir())?;
+    if let Some((copy, log)) = restored {
+        copy.restore(log).await?;
+    }
+    cluster.coordinator.restart().await?;
+    need(&cluster.coordinator, "FENCES_WAIT").await.map(drop)
+}
+
+#[tokio::test]
+async fn h13_earlier_sagas_wait_and_then_go_on_or_are_stuck_if_the_log_went_back() -> Result<()> {
+    let log = Database::postgres("log", &[]).await?;
+    let plan = Plan::new()?.sharing(&log.url(), 1)?;
+    let mut cluster = plan.set("cluster.lease_ms", LEASE_MS).start().await?;
+    let paying = |id: &str, attempts| {
+        let mut step = pay(10);
+        (step.attempts, step.timeout_ms) = (attempts, 200);
+        saga(id, &[step])
+    };
+    let (early, lost) = (paying("early", 1_000), paying("lost", 1_000));
+    cluster.server(Who::LedgerB).kill()?;
+    start(&cluster, &early).await?;
+    let mut copy = Some(Snapshot::of(&log).await?);
+    for (is_restored, end) in [(false, SagaState::Completed), (true, SagaState::Stuck)] {
+        start_cold(&mut cluster, copy.take_if(|_| is_restored).zip(Some(&log))).await?;
+        let (sagas, patience) = (cluster.client().sagas(), Duration::from_millis(300));
+        let before = start(&cluster, &early).await?;
+        // A new saga makes all its tries meanwhile.
+        let new = format!("new-{is_restored}");
+        start(&cluster, &paying(&new, 3)).await?;
+        reaches(&cluster, &new, "Compensated: Failed").await?;
+        assert_eq!(start(&cluster, &early).await?, before);
+        must_wait(async || sagas.cancel("early", "", patience).await).await?;
+        must_wait(async || sagas.start(&lost, patience).await).await?;
+        for who in [Who::LedgerA, Who::LedgerB] {
+            cluster.server(who).restart().await?;
+        }
+        eventually(async || {
+            let (early, _) = cluster.client().sagas().get("early", WAIT_LIMIT).await?;
+            ensure!(early.state() == end, "{early:?}");
+            Ok(())
+        })
+        .await?;
+    }
+    assert_eq!(cluster.bob().await?, 10);
+    Ok(())
 }
