@@ -18,8 +18,7 @@
   </modules>
 
   <properties>
-    <!-- The last release that runs on Java 17. -->
-    <jooq.version>3.19.40</jooq.version>
+    <jooq.version>3.21.10</jooq.version>
     <artemis.group>org.apache.artemis</artemis.group>
     <batch-starter>spring-boot-starter-batch-jdbc</batch-starter>
     <mybatis-starter.version>4.1.0</mybatis-starter.version>

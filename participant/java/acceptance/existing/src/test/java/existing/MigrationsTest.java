@@ -64,13 +64,12 @@ class MigrationsTest {
   @ValueSource(booleans = {false, true})
   void flywayRunsTheFirstMigrationAndDoesNotClean(boolean baselines) {
     withFlyway(baselines)
-        .run(
-            context -> {
-              Flyway flyway = context.getBean(Flyway.class);
-              assertThat(flyway.migrate().migrationsExecuted).isZero();
-              assertThatThrownBy(flyway::clean)
-                  .hasMessageContaining("would drop the tables of Covenant's agent");
-            });
+        .run(context -> {
+          Flyway flyway = context.getBean(Flyway.class);
+          assertThat(flyway.migrate().migrationsExecuted).isZero();
+          assertThatThrownBy(flyway::clean)
+              .hasMessageContaining("would drop the tables of Covenant's agent");
+        });
     assertThat(tables()).contains("migrated", "covenant_key");
   }
 
@@ -78,9 +77,8 @@ class MigrationsTest {
   void flywayStillRefusesASchemaWithOtherTables() {
     jdbc.execute("CREATE TABLE covenant_of_the_application (id int)");
     withFlyway(false)
-        .run(
-            context ->
-                assertThat(context).getFailure().hasStackTraceContaining("non-empty schema"));
+        .run(context ->
+            assertThat(context).getFailure().hasStackTraceContaining("non-empty schema"));
     assertThat(tables()).doesNotContain("migrated", "flyway_schema_history");
   }
 
@@ -97,9 +95,8 @@ class MigrationsTest {
   void liquibaseMigratesAndDoesNotDropFirst() {
     withLiquibase(false).run(context -> assertThat(context).hasNotFailed());
     withLiquibase(true)
-        .run(
-            context ->
-                assertThat(context).getFailure().hasStackTraceContaining("would drop the tables"));
+        .run(context ->
+            assertThat(context).getFailure().hasStackTraceContaining("would drop the tables"));
     assertThat(tables()).contains("migrated", "covenant_key");
   }
 }

@@ -27,18 +27,17 @@ class WithoutCoordinatorTest {
           .withPropertyValues(
               "covenant.endpoint=http://127.0.0.1:" + silent.getLocalPort(),
               "covenant.databases.orders.url=" + Servers.jdbcUrl("ORDERS_URL"))
-          .run(
-              context -> {
-                assertThat(context).doesNotHaveBean(TestMode.class);
-                assertThat(context.getBean(Covenant.class).isInTestMode()).isFalse();
-                Object health =
-                    ReflectionTestUtils.invokeMethod(
-                        context.getBean("covenantHealthIndicator"), "health");
-                assertThat(health).asString().startsWith("DEGRADED {orders=");
-                new TransactionTemplate(context.getBean(PlatformTransactionManager.class))
-                    .executeWithoutResult(
-                        status -> context.getBean(JdbcTemplate.class).execute("SELECT 1"));
-              });
+          .run(context -> {
+            assertThat(context).doesNotHaveBean(TestMode.class);
+            assertThat(context.getBean(Covenant.class).isInTestMode()).isFalse();
+            Object health =
+                ReflectionTestUtils.invokeMethod(
+                    context.getBean("covenantHealthIndicator"), "health");
+            assertThat(health).asString().startsWith("DEGRADED {orders=");
+            new TransactionTemplate(context.getBean(PlatformTransactionManager.class))
+                .executeWithoutResult(
+                    status -> context.getBean(JdbcTemplate.class).execute("SELECT 1"));
+          });
     }
   }
 }

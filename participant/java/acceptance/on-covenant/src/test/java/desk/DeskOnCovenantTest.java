@@ -75,17 +75,16 @@ class DeskOnCovenantTest extends DeskTests {
       assertEquals(
           "CANNOT_JOIN",
           Errors.reason(assertThrows(RuntimeException.class, () -> inTransaction(late))));
-      inTransaction(
-          () -> {
-            try (JMSContext joined = connections.createContext()) {
-              Runnable send = () -> joined.createProducer().send(answers, "joined");
-              send.run();
-              assertThrows(
-                  JMSRuntimeException.class, () -> inTransaction(PROPAGATION_NOT_SUPPORTED, send));
-            }
-            assertEquals(List.of(), broker.browse("answers"));
-            jdbc.update("INSERT INTO question VALUES ('joined')");
-          });
+      inTransaction(() -> {
+        try (JMSContext joined = connections.createContext()) {
+          Runnable send = () -> joined.createProducer().send(answers, "joined");
+          send.run();
+          assertThrows(
+              JMSRuntimeException.class, () -> inTransaction(PROPAGATION_NOT_SUPPORTED, send));
+        }
+        assertEquals(List.of(), broker.browse("answers"));
+        jdbc.update("INSERT INTO question VALUES ('joined')");
+      });
     }
     assertAnswered(List.of("joined"));
   }
@@ -98,11 +97,10 @@ class DeskOnCovenantTest extends DeskTests {
     double before = registry.get("covenant.callbacks.failed").functionCounter().count();
     JmsTemplate transacted = new JmsTemplate(connections);
     transacted.setSessionTransacted(true);
-    inTransaction(
-        () -> {
-          transacted.convertAndSend("answers", "pen");
-          jdbc.update("INSERT INTO question VALUES ('pen')");
-        });
+    inTransaction(() -> {
+      transacted.convertAndSend("answers", "pen");
+      jdbc.update("INSERT INTO question VALUES ('pen')");
+    });
     assertAnswered(List.of("pen"));
     assertEquals(before, registry.get("covenant.callbacks.failed").functionCounter().count());
   }
@@ -118,21 +116,19 @@ class DeskOnCovenantTest extends DeskTests {
       jms.convertAndSend(news, "pen");
       for (boolean commits : List.of(false, true)) {
         new TransactionTemplate(manager)
-            .executeWithoutResult(
-                status -> {
-                  assertEquals(
-                      "pen",
-                      assertDoesNotThrow(
-                          () ->
-                              connection
-                                  .createSession()
-                                  .createDurableConsumer(news, "all")
-                                  .receive(30_000)
-                                  .getBody(String.class)));
-                  if (!commits) {
-                    status.setRollbackOnly();
-                  }
-                });
+            .executeWithoutResult(status -> {
+              assertEquals(
+                  "pen",
+                  assertDoesNotThrow(() ->
+                      connection
+                          .createSession()
+                          .createDurableConsumer(news, "all")
+                          .receive(30_000)
+                          .getBody(String.class)));
+              if (!commits) {
+                status.setRollbackOnly();
+              }
+            });
       }
       assertNull(outside.createDurableConsumer(news, "all").receiveNoWait());
     }

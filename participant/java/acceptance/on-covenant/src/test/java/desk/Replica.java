@@ -31,14 +31,13 @@ final class Replica {
     System.out.println("the desk is open");
     new BufferedReader(new InputStreamReader(System.in, UTF_8))
         .lines()
-        .forEach(
-            line -> {
-              if (line.equals("go")) {
-                GO.release();
-              } else {
-                WANTED.set(line);
-              }
-            });
+        .forEach(line -> {
+          if (line.equals("go")) {
+            GO.release();
+          } else {
+            WANTED.set(line);
+          }
+        });
     Runtime.getRuntime().halt(0);
   }
 

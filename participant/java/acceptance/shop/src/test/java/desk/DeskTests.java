@@ -145,12 +145,11 @@ public abstract class DeskTests {
 
   @Test
   void aTemplateSendsWithTheCommitAndAtOnceOutsideATransaction() {
-    inTransaction(
-        () -> {
-          jms.convertAndSend("answers", "kept");
-          entities.persist(new Question("kept"));
-          assertEquals(List.of(), broker.browse("answers"));
-        });
+    inTransaction(() -> {
+      jms.convertAndSend("answers", "kept");
+      entities.persist(new Question("kept"));
+      assertEquals(List.of(), broker.browse("answers"));
+    });
     assertAnswered(List.of("kept"));
     Runnable failing =
         () -> {

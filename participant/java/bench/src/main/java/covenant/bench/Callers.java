@@ -36,11 +36,10 @@ public final class Callers {
   /** The arguments are the side's name and the number of databases. */
   public static void main(String[] arguments) throws Exception {
     // The threads of a transaction manager would keep the process alive.
-    Thread.setDefaultUncaughtExceptionHandler(
-        (thread, error) -> {
-          error.printStackTrace();
-          Runtime.getRuntime().halt(1);
-        });
+    Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
+      error.printStackTrace();
+      Runtime.getRuntime().halt(1);
+    });
     Path log = Files.createDirectory(Path.of(Main.variable("BENCH_DIRECTORY"), arguments[0]));
     int databases = Integer.parseInt(arguments[1]);
     var callers = new Callers(Side.named(arguments[0]).start(log, databases), databases);

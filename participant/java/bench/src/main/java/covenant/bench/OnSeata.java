@@ -26,7 +26,8 @@ final class OnSeata extends Application {
           id serial PRIMARY KEY, branch_id bigint NOT NULL, xid varchar(128) NOT NULL,
           context varchar(128) NOT NULL, rollback_info bytea NOT NULL, log_status int NOT NULL,
           log_created timestamp(0) NOT NULL, log_modified timestamp(0) NOT NULL,
-          UNIQUE (xid, branch_id))""";
+          UNIQUE (xid, branch_id))\
+      """;
 
   private final boolean isXa;
 

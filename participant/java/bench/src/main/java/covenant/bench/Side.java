@@ -34,10 +34,9 @@ enum Side {
     return Arrays.stream(values())
         .filter(side -> side.toString().equals(name))
         .findAny()
-        .orElseThrow(
-            () ->
-                new IllegalArgumentException(
-                    "'" + name + "' is not a side; give some of " + Arrays.toString(values())));
+        .orElseThrow(() ->
+            new IllegalArgumentException(
+                "'" + name + "' is not a side; give some of " + Arrays.toString(values())));
   }
 
   /** Starts the side's transaction manager, with its log in this directory. */

@@ -389,12 +389,11 @@ public final class CovenantClient implements AutoCloseable {
     private Supplier<TraceContext> trace = () -> null;
 
     Builder(Map<String, String> environment) {
-      environment.forEach(
-          (name, value) -> {
-            if (!value.isEmpty()) {
-              read(name, value);
-            }
-          });
+      environment.forEach((name, value) -> {
+        if (!value.isEmpty()) {
+          read(name, value);
+        }
+      });
     }
 
     private void read(String variable, String value) {

@@ -131,20 +131,19 @@ final class Credentials {
 
   private Map<File, String> read(List<String> problems) {
     Map<File, String> read = new EnumMap<>(File.class);
-    paths.forEach(
-        (file, path) -> {
-          try (InputStream in = Files.newInputStream(path)) {
-            byte[] bytes = in.readNBytes(MAX_FILE_BYTES + 1);
-            if (bytes.length > MAX_FILE_BYTES) {
-              throw new IOException("it is larger than " + MAX_FILE_BYTES + " bytes");
-            }
-            read.put(file, decode(bytes));
-          } catch (IOException error) {
-            if (required.contains(file) || !(error instanceof NoSuchFileException)) {
-              problems.add(path + " cannot be read (" + error + "); correct the path or the file");
-            }
-          }
-        });
+    paths.forEach((file, path) -> {
+      try (InputStream in = Files.newInputStream(path)) {
+        byte[] bytes = in.readNBytes(MAX_FILE_BYTES + 1);
+        if (bytes.length > MAX_FILE_BYTES) {
+          throw new IOException("it is larger than " + MAX_FILE_BYTES + " bytes");
+        }
+        read.put(file, decode(bytes));
+      } catch (IOException error) {
+        if (required.contains(file) || !(error instanceof NoSuchFileException)) {
+          problems.add(path + " cannot be read (" + error + "); correct the path or the file");
+        }
+      }
+    });
     if (givenToken != null) {
       read.put(File.COVENANT_TOKEN_FILE, givenToken);
     }

@@ -67,11 +67,10 @@ final class Search {
     CompletableFuture<?>[] asked =
         Stream.concat(targets.stream(), Stream.ofNullable(hint))
             .distinct()
-            .map(
-                target ->
-                    CompletableFuture.completedFuture(targets.equals(List.of(target)) ? SPARES : 0)
-                        .thenComposeAsync(spares -> search.askAll(target, spares), NEW_THREAD)
-                        .exceptionally(search::failed))
+            .map(target ->
+                CompletableFuture.completedFuture(targets.equals(List.of(target)) ? SPARES : 0)
+                    .thenComposeAsync(spares -> search.askAll(target, spares), NEW_THREAD)
+                    .exceptionally(search::failed))
             .toArray(CompletableFuture<?>[]::new);
     CompletableFuture.allOf(asked)
         .completeOnTimeout(null, 2 * CONNECT_TIMEOUT_MS, MILLISECONDS)
@@ -138,12 +137,11 @@ final class Search {
   private void askAgain(Connection standby) {
     if (standby.isReady()) {
       probe(standby)
-          .whenComplete(
-              (role, error) -> {
-                if (error != null) {
-                  after(0, this::end);
-                }
-              });
+          .whenComplete((role, error) -> {
+            if (error != null) {
+              after(0, this::end);
+            }
+          });
     } else {
       end();
     }

@@ -28,16 +28,15 @@ final class Proxy implements AutoCloseable {
   private Proxy(List<Servers.Server> servers, String id, int toLose) throws IOException {
     this.id = id;
     this.toLose = toLose;
-    background(
-        () -> {
-          for (int turn = 0; ; turn = (turn + 1) % servers.size()) {
-            int port = Integer.parseInt(servers.get(turn).address().split(":")[1]);
-            Socket client = listener.accept();
-            Socket upstream = new Socket(InetAddress.getLoopbackAddress(), port);
-            background(() -> copy(client, upstream, false));
-            background(() -> copy(upstream, client, true));
-          }
-        });
+    background(() -> {
+      for (int turn = 0; ; turn = (turn + 1) % servers.size()) {
+        int port = Integer.parseInt(servers.get(turn).address().split(":")[1]);
+        Socket client = listener.accept();
+        Socket upstream = new Socket(InetAddress.getLoopbackAddress(), port);
+        background(() -> copy(client, upstream, false));
+        background(() -> copy(upstream, client, true));
+      }
+    });
   }
 
   String url() {
@@ -66,14 +65,13 @@ final class Proxy implements AutoCloseable {
 
   private static void background(Work work) {
     var thread =
-        new Thread(
-            () -> {
-              try {
-                work.run();
-              } catch (IOException closed) {
-                // Closing a socket is how the proxy's threads are ended.
-              }
-            });
+        new Thread(() -> {
+          try {
+            work.run();
+          } catch (IOException closed) {
+            // Closing a socket is how the proxy's threads are ended.
+          }
+        });
     thread.setDaemon(true);
     thread.start();
   }

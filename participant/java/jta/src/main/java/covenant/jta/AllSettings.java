@@ -20,7 +20,8 @@ final class AllSettings {
       """
       SELECT 'with', coalesce('WITH ' || string_agg(t || ' AS (SELECT (NULL::' || t || ').*)', ', '), '')
       FROM unnest('{pg_proc,pg_policy,pg_attrdef,pg_rewrite}'::text[]) t
-      WHERE NOT has_table_privilege(t, 'SELECT')""";
+      WHERE NOT has_table_privilege(t, 'SELECT')\
+      """;
 
   /**
    * pg_get_expr would wait for the lock of each table, so the constants are read from the stored
@@ -38,7 +39,8 @@ final class AllSettings {
       UNION ALL SELECT ev_action::text FROM pg_rewrite WHERE oid >= 16384
       UNION ALL SELECT to_jsonb(p) ->> 'prosqlbody' FROM pg_proc p WHERE oid >= 16384 AND prosrc = ''
       ) t (tree)) b (bytes)) s (text), regexp_matches(text,
-      '(?:current_setting|set_config) *[(][[:space:]]*''([a-z_][a-z0-9_]*(?:[.][a-z_][a-z0-9_]*)+)''', 'gi') found""";
+      '(?:current_setting|set_config) *[(][[:space:]]*''([a-z_][a-z0-9_]*(?:[.][a-z_][a-z0-9_]*)+)''', 'gi') found\
+      """;
 
   private static final String POSTGRES_SETTINGS =
       "SELECT lower(name), setting FROM pg_settings WHERE source = 'session' UNION ALL SELECT name,"
@@ -48,7 +50,8 @@ final class AllSettings {
       """
       SELECT routine_definition, '' FROM information_schema.routines WHERE routine_schema = DATABASE()
       UNION ALL SELECT action_statement, '' FROM information_schema.triggers
-      WHERE event_object_schema = DATABASE()""";
+      WHERE event_object_schema = DATABASE()\
+      """;
 
   private static final Pattern USER_VARIABLE = Pattern.compile("(?<![@\\w])@\\w{1,64}\\b");
 

@@ -133,13 +133,12 @@ public final class CovenantTransaction implements Transaction {
 
   /** Publishes an event with the commit. Its subject is the key, or else the transaction's id. */
   public void emit(String type, String json) {
-    addEvent(
-        () -> {
-          Event.Builder event =
-              Event.newBuilder().setType(type).setSubject(core.key == null ? id() : core.key);
-          event.setContentType("application/json").setData(ByteString.copyFromUtf8(json));
-          return event.build();
-        });
+    addEvent(() -> {
+      Event.Builder event =
+          Event.newBuilder().setType(type).setSubject(core.key == null ? id() : core.key);
+      event.setContentType("application/json").setData(ByteString.copyFromUtf8(json));
+      return event.build();
+    });
   }
 
   /** Publishes an event with the commit. */

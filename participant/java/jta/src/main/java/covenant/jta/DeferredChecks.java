@@ -23,7 +23,8 @@ final class DeferredChecks {
       """
       SELECT 'can', (bool_and(has_table_privilege('public', t, 'SELECT'))
       AND current_setting('track_counts')::bool)::text
-      FROM unnest('{pg_constraint,pg_trigger,pg_locks}'::text[]) t""";
+      FROM unnest('{pg_constraint,pg_trigger,pg_locks}'::text[]) t\
+      """;
 
   /** The counts may include earlier transactions, so the locks tell what this one has written. */
   private static final String CHANGED_ROWS =
@@ -36,7 +37,8 @@ final class DeferredChecks {
       FROM pg_trigger JOIN pg_constraint c ON c.oid = tgconstraint
       WHERE contype = 't' AND condeferrable AND tgenabled <> 'D' AND tgrelid = ANY (ARRAY(
       SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock'))
-      GROUP BY 1 UNION ALL SELECT NULL, set_config('covenant.notes', '%d', true)""";
+      GROUP BY 1 UNION ALL SELECT NULL, set_config('covenant.notes', '%d', true)\
+      """;
 
   /** One transaction of one seat. */
   static final class Turn {

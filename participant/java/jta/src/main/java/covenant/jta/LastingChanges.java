@@ -37,7 +37,8 @@ final class LastingChanges {
       UNION ALL SELECT table_name
       FROM information_schema.tables JOIN information_schema.engines USING (engine)
       WHERE transactions <> 'YES' AND table_type <> 'TEMPORARY'
-      AND table_schema NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys') */""";
+      AND table_schema NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys') */\
+      """;
 
   private final Branch branch;
 

@@ -30,9 +30,8 @@ final class Passwords {
     boolean mayShow =
         Causes.of(error).stream()
             .map(cause -> String.valueOf(cause.getMessage()))
-            .anyMatch(
-                said ->
-                    QUOTED_LOGIN.matcher(said).find() || pieces.stream().anyMatch(said::contains));
+            .anyMatch(said ->
+                QUOTED_LOGIN.matcher(said).find() || pieces.stream().anyMatch(said::contains));
     if (mayShow) {
       String why =
           "the pool of %s failed with a %s, whose message is left out because it may show a"

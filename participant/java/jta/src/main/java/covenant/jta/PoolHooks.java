@@ -216,13 +216,12 @@ final class PoolHooks {
     Thread caller = Thread.currentThread();
     CompletableFuture<Void> alarm = new CompletableFuture<Void>().orTimeout(WAIT_SECONDS, SECONDS);
     CompletableFuture<Boolean> hasRung =
-        alarm.handle(
-            (unused, late) -> {
-              if (late != null) {
-                caller.interrupt();
-              }
-              return late != null;
-            });
+        alarm.handle((unused, late) -> {
+          if (late != null) {
+            caller.interrupt();
+          }
+          return late != null;
+        });
     try {
       return checkout.connect();
     } finally {

@@ -75,11 +75,10 @@ final class PostgresLimits {
     timeouts.forEach((name, ms) -> sql.append("SHOW " + name + "; " + setLocal(name, ms)));
     Iterator<String> own = branch.query(sql.toString()).iterator();
     StringBuilder stricter = new StringBuilder();
-    timeouts.forEach(
-        (name, ms) -> {
-          long ownMs = millis(own.next());
-          stricter.append(ownMs != 0 && ownMs < ms ? setLocal(name, ownMs) : "");
-        });
+    timeouts.forEach((name, ms) -> {
+      long ownMs = millis(own.next());
+      stricter.append(ownMs != 0 && ownMs < ms ? setLocal(name, ownMs) : "");
+    });
     if (!stricter.isEmpty()) {
       branch.run(stricter.toString());
     }

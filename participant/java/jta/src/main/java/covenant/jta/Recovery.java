@@ -282,17 +282,15 @@ final class Recovery {
     Map<String, Note> earlier = new HashMap<>(notes);
     Map<String, Xid> listed = connection.call("recover()", () -> list(xa));
     waiting.stream().filter(id -> !listed.containsKey(id)).forEach(this::release);
-    earlier.forEach(
-        (id, note) ->
-            notes.computeIfPresent(
-                id, (key, now) -> now.equals(note) ? note.after(listed.containsKey(id)) : now));
+    earlier.forEach((id, note) ->
+        notes.computeIfPresent(
+            id, (key, now) -> now.equals(note) ? note.after(listed.containsKey(id)) : now));
     // Some resources do not list a branch that they have rolled back by themselves.
-    notes.forEach(
-        (id, note) -> {
-          if (XaErrors.heuristic(note.error) != null) {
-            listed.putIfAbsent(id, note.xid);
-          }
-        });
+    notes.forEach((id, note) -> {
+      if (XaErrors.heuristic(note.error) != null) {
+        listed.putIfAbsent(id, note.xid);
+      }
+    });
     return listed;
   }
 

@@ -72,16 +72,15 @@ final class ScanConnection {
       throw new TimeoutException(MAX_THREADS + " earlier calls have not returned");
     }
     CompletableFuture<T> result = new CompletableFuture<>();
-    inThread(
-        () -> {
-          try {
-            result.complete(call.call());
-          } catch (Exception | LinkageError e) {
-            result.completeExceptionally(e);
-          } finally {
-            threads.release();
-          }
-        });
+    inThread(() -> {
+      try {
+        result.complete(call.call());
+      } catch (Exception | LinkageError e) {
+        result.completeExceptionally(e);
+      } finally {
+        threads.release();
+      }
+    });
     return result;
   }
 

@@ -140,15 +140,14 @@ final class Setup {
 
   private CompletableFuture<Void> send(String id, Runnable request) {
     CompletableFuture<Void> job =
-        background.start(
-            () -> {
-              try {
-                request.run();
-              } catch (CovenantException e) {
-                String what = "branches of {0} may stay prepared until its deadline: {1}";
-                Background.LOG.log(WARNING, what, id, e.getMessage());
-              }
-            });
+        background.start(() -> {
+          try {
+            request.run();
+          } catch (CovenantException e) {
+            String what = "branches of {0} may stay prepared until its deadline: {1}";
+            Background.LOG.log(WARNING, what, id, e.getMessage());
+          }
+        });
     return job != null ? job : CompletableFuture.completedFuture(null);
   }
 }

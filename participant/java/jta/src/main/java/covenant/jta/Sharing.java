@@ -209,12 +209,11 @@ final class Sharing {
   private void sit(Seat seat) throws SQLException {
     Map<String, String> wrong = new HashMap<>();
     Map<String, Change> wanted = new HashMap<>(chosen.getOrDefault(seat, Map.of()));
-    beneathHooks.forEach(
-        (name, beneath) -> {
-          if (actual.containsKey(name) && actual.get(name).isHooked) {
-            wanted.putIfAbsent(name, beneath);
-          }
-        });
+    beneathHooks.forEach((name, beneath) -> {
+      if (actual.containsKey(name) && actual.get(name).isHooked) {
+        wanted.putIfAbsent(name, beneath);
+      }
+    });
     for (Change change : wanted.values()) {
       if (actual.get(change.name) != change) {
         beforeChange(seat, change.name);

@@ -47,10 +47,9 @@ public final class TestMode {
   public static TestMode enable(Covenant covenant) {
     boolean isInTest =
         StackWalker.getInstance()
-            .walk(
-                frames ->
-                    frames.anyMatch(
-                        frame -> FRAMEWORKS.stream().anyMatch(frame.getClassName()::startsWith)));
+            .walk(frames ->
+                frames.anyMatch(
+                    frame -> FRAMEWORKS.stream().anyMatch(frame.getClassName()::startsWith)));
     if (!isInTest) {
       throw new IllegalStateException(
           "test mode is not safe against crashes; turn it on only from a test, in its own thread");

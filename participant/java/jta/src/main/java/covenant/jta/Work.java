@@ -99,9 +99,8 @@ final class Work {
   void addAll(Work other) {
     events.addAll(other.events);
     other.operations.forEach(this::addOperation);
-    other.received.forEach(
-        (database, numbers) ->
-            received.computeIfAbsent(database, name -> new LinkedHashSet<>()).addAll(numbers));
+    other.received.forEach((database, numbers) ->
+        received.computeIfAbsent(database, name -> new LinkedHashSet<>()).addAll(numbers));
   }
 
   /** Adds only a receipt's branches in databases, and returns its other operations. */
@@ -129,9 +128,8 @@ final class Work {
   List<Branch> branches(Global whole, Map<String, String> own, Tree tree) {
     Map<String, Set<String>> lists = new LinkedHashMap<>();
     received.forEach((database, numbers) -> lists.put(database, new LinkedHashSet<>(numbers)));
-    own.forEach(
-        (database, number) ->
-            lists.computeIfAbsent(database, name -> new LinkedHashSet<>()).add(number));
+    own.forEach((database, number) ->
+        lists.computeIfAbsent(database, name -> new LinkedHashSet<>()).add(number));
     List<Branch> all = new ArrayList<>();
     int size = 0;
     for (var list : lists.entrySet()) {
@@ -191,17 +189,16 @@ final class Work {
   /** Puts each database's attestation before its wish for an early answer, if there is room. */
   static List<Branch> attested(List<Branch> branches, Map<String, String> attestations) {
     List<Branch> all = new ArrayList<>(branches);
-    all.replaceAll(
-        one -> {
-          String word = attestations.get(one.getParticipant());
-          ByteString list = one.getOperation();
-          if (word == null || !list.endsWith(EARLY)) {
-            return one;
-          }
-          ByteString end = ByteString.copyFromUtf8(" " + word).concat(EARLY);
-          return branch(
-              one.getParticipant(), list.substring(0, list.size() - EARLY.size()).concat(end));
-        });
+    all.replaceAll(one -> {
+      String word = attestations.get(one.getParticipant());
+      ByteString list = one.getOperation();
+      if (word == null || !list.endsWith(EARLY)) {
+        return one;
+      }
+      ByteString end = ByteString.copyFromUtf8(" " + word).concat(EARLY);
+      return branch(
+          one.getParticipant(), list.substring(0, list.size() - EARLY.size()).concat(end));
+    });
     return sizeOfLists(all) <= MAX_LISTS_BYTES ? all : branches;
   }
 

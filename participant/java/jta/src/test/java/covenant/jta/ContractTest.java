@@ -379,12 +379,11 @@ class ContractTest extends WithItems {
         CyclicBarrier start = new CyclicBarrier(2);
         transaction.registerSynchronization(new Noting("race", new ArrayList<>(), start::await));
         Future<?> mark =
-            inThread(
-                () -> {
-                  start.await();
-                  transaction.setRollbackOnly();
-                  return null;
-                });
+            inThread(() -> {
+              start.await();
+              transaction.setRollbackOnly();
+              return null;
+            });
         try {
           shop.jta.commit();
           assertInstanceOf(

@@ -44,18 +44,17 @@ class DeadlocksTest extends WithItems {
   private Future<?> older(Shop shop, String key, String first) {
     BOTH.forEach(database -> Servers.sql(database, "INSERT INTO jta_item VALUES (1, 0)"));
     Future<?> run =
-        inThread(
-            () ->
-                shop.covenant.run(
-                    key,
-                    LONG,
-                    LONG,
-                    transaction -> {
-                      add(shop, first);
-                      olderHolds.complete(null);
-                      youngerHolds.join();
-                      return add(shop, otherThan(first));
-                    }));
+        inThread(() ->
+            shop.covenant.run(
+                key,
+                LONG,
+                LONG,
+                transaction -> {
+                  add(shop, first);
+                  olderHolds.complete(null);
+                  youngerHolds.join();
+                  return add(shop, otherThan(first));
+                }));
     olderHolds.join();
     long held = System.currentTimeMillis();
     Servers.await("a new id is younger", () -> System.currentTimeMillis() > held);

@@ -49,9 +49,8 @@ class ErrorsTest extends WithItems {
     try (Shop shop = Driver.PGJDBC.shop()) {
       List<String> notes = new ArrayList<>();
       shop.covenant.observe((outcome, reason, isGlobal, duration) -> sneak(new Error()));
-      shop.covenant.observe(
-          (outcome, reason, isGlobal, duration) ->
-              notes.add(outcome + " " + reason + " " + isGlobal));
+      shop.covenant.observe((outcome, reason, isGlobal, duration) ->
+          notes.add(outcome + " " + reason + " " + isGlobal));
       Block<Integer, Exception> block =
           tx -> {
             tx.registerSynchronization(new Throwing(new NoClassDefFoundError()));

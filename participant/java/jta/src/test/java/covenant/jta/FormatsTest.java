@@ -83,15 +83,14 @@ class FormatsTest {
     String word = Attestations.word(1798279200123L, of("attest_role"), of("attest_row"));
     String full = of("list") + " tree:" + "x".repeat(4080 - of("list").length()) + " early";
     Map.of(of("early_list"), of("attested_list"), of("list"), of("list"), full, full)
-        .forEach(
-            (list, expected) -> {
-              var branch =
-                  Transaction.Branch.newBuilder()
-                      .setParticipant("orders")
-                      .setOperation(ByteString.copyFromUtf8(list));
-              var attested = Work.attested(List.of(branch.build()), Map.of("orders", word));
-              assertEquals(expected, attested.get(0).getOperation().toStringUtf8());
-            });
+        .forEach((list, expected) -> {
+          var branch =
+              Transaction.Branch.newBuilder()
+                  .setParticipant("orders")
+                  .setOperation(ByteString.copyFromUtf8(list));
+          var attested = Work.attested(List.of(branch.build()), Map.of("orders", word));
+          assertEquals(expected, attested.get(0).getOperation().toStringUtf8());
+        });
   }
 
   private static String forExecute(String operation, String key) {

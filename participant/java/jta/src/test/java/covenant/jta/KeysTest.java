@@ -131,24 +131,23 @@ class KeysTest extends WithItems {
       List<Future<?>> sides = new ArrayList<>();
       for (int first : List.of(1, 2)) {
         sides.add(
-            inThread(
-                () ->
-                    shop.covenant.run(
-                        null,
-                        tx -> {
-                          runs.incrementAndGet();
-                          shop.sql(
-                              driver.database, "UPDATE jta_item SET n = n + 1 WHERE id = " + first);
-                          bothHoldARow.countDown();
-                          bothHoldARow.await();
-                          try {
-                            return shop.sql(
-                                driver.database,
-                                "UPDATE jta_item SET n = n + 1 WHERE id = " + (3 - first));
-                          } catch (SQLException e) {
-                            throw new IllegalStateException("as a framework wraps it", e);
-                          }
-                        })));
+            inThread(() ->
+                shop.covenant.run(
+                    null,
+                    tx -> {
+                      runs.incrementAndGet();
+                      shop.sql(
+                          driver.database, "UPDATE jta_item SET n = n + 1 WHERE id = " + first);
+                      bothHoldARow.countDown();
+                      bothHoldARow.await();
+                      try {
+                        return shop.sql(
+                            driver.database,
+                            "UPDATE jta_item SET n = n + 1 WHERE id = " + (3 - first));
+                      } catch (SQLException e) {
+                        throw new IllegalStateException("as a framework wraps it", e);
+                      }
+                    })));
       }
       for (Future<?> side : sides) {
         side.get();

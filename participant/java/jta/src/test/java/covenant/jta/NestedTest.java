@@ -222,11 +222,10 @@ class NestedTest extends WithItems {
       var call = root.inParallel(THREADS, same -> book(same, 2));
       Servers.await("the announcement has left", () -> tap.caught() == 1);
       Thread parent = Thread.currentThread();
-      THREADS.execute(
-          () -> {
-            Servers.await("the child waits", () -> parent.getState() == Thread.State.WAITING);
-            tap.release();
-          });
+      THREADS.execute(() -> {
+        Servers.await("the child waits", () -> parent.getState() == Thread.State.WAITING);
+        tap.release();
+      });
       aborts(root, child -> tapped.insertBoth(3));
       call.get();
       tapped.insert(driver.other(), 1);
@@ -416,14 +415,13 @@ class NestedTest extends WithItems {
     assertEquals(
         List.of("0  [orders] 0", "1 a [] 0", "2 b [ledger-a, stock] 1", "1 c [] 0"),
         receipt.getTree().getNodesList().stream()
-            .map(
-                node ->
-                    "%d %s %s %d"
-                        .formatted(
-                            node.getDepth(),
-                            node.getName(),
-                            node.getParticipantsList(),
-                            node.getEvents()))
+            .map(node ->
+                "%d %s %s %d"
+                    .formatted(
+                        node.getDepth(),
+                        node.getName(),
+                        node.getParticipantsList(),
+                        node.getEvents()))
             .toList());
     call.drop(text);
     Servers.awaitNothingPrepared();

@@ -147,14 +147,16 @@ class TenantsTest extends WithItems {
     String table =
         """
         CREATE TABLE late.t%1$d (); CREATE CONSTRAINT TRIGGER t%1$d AFTER INSERT ON late.t%1$d
-        INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION late.note();""";
+        INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION late.note();\
+        """;
     Servers.sql(
         "orders",
         """
         DROP SCHEMA IF EXISTS late CASCADE; CREATE SCHEMA late; CREATE TABLE late.seen (line text);
         CREATE FUNCTION late.note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO late.seen
         VALUES (concat(TG_NAME, current_user, current_setting('app.tenant'))); RETURN NULL; END $$;
-        %s %s %s GRANT USAGE ON SCHEMA late TO PUBLIC; GRANT ALL ON ALL TABLES IN SCHEMA late TO PUBLIC"""
+        %s %s %s GRANT USAGE ON SCHEMA late TO PUBLIC; GRANT ALL ON ALL TABLES IN SCHEMA late TO PUBLIC\
+        """
             .formatted(table.formatted(0), table.formatted(1), table.formatted(2)));
     try (Shop shop = Driver.PGJDBC.shop()) {
       DataSource plain = shop.pool(Shop.ORDERS, 3);

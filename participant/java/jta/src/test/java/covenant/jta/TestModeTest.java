@@ -78,10 +78,8 @@ class TestModeTest extends WithItems {
       shop.jta.begin();
       shop.covenant.transaction().claim("held");
       Future<Done<Integer>> second =
-          inThread(
-              () ->
-                  shop.covenant.run(
-                      "held", null, Duration.ofSeconds(60), tx -> shop.insertBoth(2)));
+          inThread(() ->
+              shop.covenant.run("held", null, Duration.ofSeconds(60), tx -> shop.insertBoth(2)));
       shop.insertBoth(1);
       shop.jta.commit();
       assertTrue(second.get().alreadyDone());

@@ -168,14 +168,13 @@ public final class Tap implements AutoCloseable {
 
   private static void start(Job job) {
     Thread thread =
-        new Thread(
-            () -> {
-              try {
-                job.run();
-              } catch (IOException | InterruptedException closed) {
-                // A socket that closes is how every job ends.
-              }
-            });
+        new Thread(() -> {
+          try {
+            job.run();
+          } catch (IOException | InterruptedException closed) {
+            // A socket that closes is how every job ends.
+          }
+        });
     thread.setDaemon(true);
     thread.start();
   }

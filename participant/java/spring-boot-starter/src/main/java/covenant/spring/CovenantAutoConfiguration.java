@@ -87,12 +87,11 @@ public final class CovenantAutoConfiguration {
     }
     Covenant covenant = builder.build();
     mode.start(covenant.transactionManager());
-    pools.byName.forEach(
-        (name, pool) -> {
-          if (!DatabaseBeans.isReplaced(beans, name)) {
-            XaPools.add(covenant, Wiring.of(environment), name, pool);
-          }
-        });
+    pools.byName.forEach((name, pool) -> {
+      if (!DatabaseBeans.isReplaced(beans, name)) {
+        XaPools.add(covenant, Wiring.of(environment), name, pool);
+      }
+    });
     return covenant;
   }
 
@@ -123,18 +122,17 @@ public final class CovenantAutoConfiguration {
       return registry ->
           covenant
               .getObject()
-              .observe(
-                  (outcome, reason, isGlobal, duration) ->
-                      registry
-                          .timer(
-                              "covenant.transactions",
-                              "outcome",
-                              outcome,
-                              "reason",
-                              reason.isEmpty() ? "none" : reason,
-                              "kind",
-                              isGlobal ? "global" : "single")
-                          .record(duration));
+              .observe((outcome, reason, isGlobal, duration) ->
+                  registry
+                      .timer(
+                          "covenant.transactions",
+                          "outcome",
+                          outcome,
+                          "reason",
+                          reason.isEmpty() ? "none" : reason,
+                          "kind",
+                          isGlobal ? "global" : "single")
+                      .record(duration));
     }
 
     @Bean

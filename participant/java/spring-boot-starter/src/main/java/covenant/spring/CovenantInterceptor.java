@@ -39,12 +39,11 @@ public final class CovenantInterceptor implements ClientHttpRequestInterceptor {
   public void applyTo(RestClient.Builder builder) {
     HttpClient http = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
     builder.requestInterceptor(this);
-    builder.requestFactory(
-        (uri, method) -> {
-          JdkClientHttpRequestFactory factory = new JdkClientHttpRequestFactory(http);
-          factory.setReadTimeout(covenant.transaction().timeLeft());
-          return factory.createRequest(uri, method);
-        });
+    builder.requestFactory((uri, method) -> {
+      JdkClientHttpRequestFactory factory = new JdkClientHttpRequestFactory(http);
+      factory.setReadTimeout(covenant.transaction().timeLeft());
+      return factory.createRequest(uri, method);
+    });
   }
 
   @Override

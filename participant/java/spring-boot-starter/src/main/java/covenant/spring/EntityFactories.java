@@ -80,17 +80,16 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
       // Any earlier, this would wait for a factory that is built in the background.
       ours.forEach(this::listenTo);
     }
-    outside.forEach(
-        (name, factory) -> {
-          if (beans.getBeansOfType(JpaTransactionManager.class).values().stream()
-              .noneMatch(own -> own.getEntityManagerFactory() == factory.getObject())) {
-            throw new IllegalStateException(
-                ("the changes to the entities of %s would never be written, because its data source"
-                        + " is not Covenant's; name that in covenant.beans, or give the factory a"
-                        + " JpaTransactionManager")
-                    .formatted(name));
-          }
-        });
+    outside.forEach((name, factory) -> {
+      if (beans.getBeansOfType(JpaTransactionManager.class).values().stream()
+          .noneMatch(own -> own.getEntityManagerFactory() == factory.getObject())) {
+        throw new IllegalStateException(
+            ("the changes to the entities of %s would never be written, because its data source"
+                    + " is not Covenant's; name that in covenant.beans, or give the factory a"
+                    + " JpaTransactionManager")
+                .formatted(name));
+      }
+    });
   }
 
   private void listenTo(LocalContainerEntityManagerFactoryBean factory) {

@@ -65,18 +65,16 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
   public void postProcessBeanDefinitionRegistry(BeanDefinitionRegistry registry) {
     List<String> pools =
         Arrays.stream(beans.getBeanNamesForType(DataSource.class, true, false))
-            .filter(
-                bean ->
-                    beans.containsBeanDefinition(bean) && !ScopedProxyUtils.isScopedTarget(bean))
+            .filter(bean ->
+                beans.containsBeanDefinition(bean) && !ScopedProxyUtils.isScopedTarget(bean))
             .toList();
     properties.databases().keySet().forEach(name -> name(DatabaseBeans.poolOf(name), name));
     wiring
         .beans()
-        .forEach(
-            (name, bean) -> {
-              StartUpChecks.checkNamed("covenant.beans." + name, beanIn(bean), pools);
-              name(bean, name);
-            });
+        .forEach((name, bean) -> {
+          StartUpChecks.checkNamed("covenant.beans." + name, beanIn(bean), pools);
+          name(bean, name);
+        });
     wiring
         .pools()
         .forEach(bean -> StartUpChecks.checkNamed("a name in covenant.pools", bean, pools));
@@ -111,10 +109,9 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
     if (found.isEmpty()) {
       found =
           pools.stream()
-              .filter(
-                  bean ->
-                      beans.getBeanDefinition(bean) instanceof AbstractBeanDefinition definition
-                          && definition.isDefaultCandidate())
+              .filter(bean ->
+                  beans.getBeanDefinition(bean) instanceof AbstractBeanDefinition definition
+                      && definition.isDefaultCandidate())
               .toList();
     }
     if (found.size() != 1) {
@@ -145,9 +142,8 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
     return databaseByBean.keySet().stream()
         .filter(bean -> databaseByBean.get(bean).equals(database))
         .findFirst()
-        .orElseThrow(
-            () ->
-                new IllegalStateException("the database " + database + " has no DataSource bean"));
+        .orElseThrow(() ->
+            new IllegalStateException("the database " + database + " has no DataSource bean"));
   }
 
   /** The bean in a name, which may be BEAN/KEY. */

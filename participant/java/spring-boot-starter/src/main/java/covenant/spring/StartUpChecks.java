@@ -47,24 +47,23 @@ final class StartUpChecks implements SmartInitializingSingleton {
               + " separately; remove that bean or its starter");
     }
     OwnPools named = context.getBean(OwnPools.class);
-    dataSources.forEach(
-        (name, bean) -> {
-          // The beans behind a router or a proxy get a check of their own.
-          boolean isAllowed =
-              wiring.outside().contains(name)
-                  || ScopedProxyUtils.isScopedTarget(name)
-                  || ours.stream().anyMatch(source -> bean == source.pool())
-                  || leadsOnlyTo(
-                      bean,
-                      pool ->
-                          Routes.isOurs(pool)
-                              || named.isOutside(pool)
-                              || (pool != bean && dataSources.containsValue(pool)));
-          if (!isAllowed) {
-            reportOutside(name, bean);
-          }
-          RawPools.ignore(bean);
-        });
+    dataSources.forEach((name, bean) -> {
+      // The beans behind a router or a proxy get a check of their own.
+      boolean isAllowed =
+          wiring.outside().contains(name)
+              || ScopedProxyUtils.isScopedTarget(name)
+              || ours.stream().anyMatch(source -> bean == source.pool())
+              || leadsOnlyTo(
+                  bean,
+                  pool ->
+                      Routes.isOurs(pool)
+                          || named.isOutside(pool)
+                          || (pool != bean && dataSources.containsValue(pool)));
+      if (!isAllowed) {
+        reportOutside(name, bean);
+      }
+      RawPools.ignore(bean);
+    });
     covenant.connectInBackground();
   }
 

@@ -44,16 +44,15 @@ final class TestContexts implements ContextCustomizerFactory, TestExecutionListe
     public void customizeContext(
         ConfigurableApplicationContext context, MergedContextConfiguration unused) {
       context.getBeanFactory().addBeanPostProcessor(this);
-      context.addBeanFactoryPostProcessor(
-          beans -> {
-            if (beans.getBeanNamesForType(Pools.class, false, false).length > 0) {
-              ((BeanDefinitionRegistry) beans)
-                  .registerBeanDefinition(
-                      BEAN,
-                      new RootBeanDefinition(
-                          TestMode.class, () -> TestMode.enable(beans.getBean(Covenant.class))));
-            }
-          });
+      context.addBeanFactoryPostProcessor(beans -> {
+        if (beans.getBeanNamesForType(Pools.class, false, false).length > 0) {
+          ((BeanDefinitionRegistry) beans)
+              .registerBeanDefinition(
+                  BEAN,
+                  new RootBeanDefinition(
+                      TestMode.class, () -> TestMode.enable(beans.getBean(Covenant.class))));
+        }
+      });
     }
 
     /** This comes before any other bean can begin a transaction. */

@@ -54,9 +54,8 @@ class FailedRequestsTest {
     @PostMapping("/flush")
     void flush() {
       new TransactionTemplate(spring)
-          .executeWithoutResult(
-              status ->
-                  covenant.transactionManager().registerInterposedSynchronization(FAILING_FLUSH));
+          .executeWithoutResult(status ->
+              covenant.transactionManager().registerInterposedSynchronization(FAILING_FLUSH));
     }
 
     private Connection useAndCut() throws Exception {
@@ -126,14 +125,13 @@ class FailedRequestsTest {
   @ValueSource(classes = {Usual.class, OwnConfiguration.class, Rethrowing.class})
   void aTransactionThatFailsReachesTheServerWhichAnswers500(Class<?> configuration) {
     shopWith(configuration)
-        .run(
-            context -> {
-              var mvc = webAppContextSetup(context).build();
-              assertThatThrownBy(() -> mvc.perform(post("/buy")))
-                  .hasStackTraceContaining("ROLLBACK_ONLY");
-              assertThatThrownBy(() -> mvc.perform(post("/cut-before-statement")))
-                  .hasStackTraceContaining("DATABASE_UNREACHABLE");
-            });
+        .run(context -> {
+          var mvc = webAppContextSetup(context).build();
+          assertThatThrownBy(() -> mvc.perform(post("/buy")))
+              .hasStackTraceContaining("ROLLBACK_ONLY");
+          assertThatThrownBy(() -> mvc.perform(post("/cut-before-statement")))
+              .hasStackTraceContaining("DATABASE_UNREACHABLE");
+        });
   }
 
   /**
@@ -143,30 +141,27 @@ class FailedRequestsTest {
   @ValueSource(strings = {"/buy", "/cut-before-commit", "/flush"})
   void webFluxAnswers500(String path) {
     shopWith()
-        .run(
-            context ->
-                WebTestClient.bindToController(context.getBean(Shop.class))
-                    .controllerAdvice(new Rethrowing())
-                    .configureClient()
-                    .responseTimeout(Duration.ofSeconds(60))
-                    .build()
-                    .post()
-                    .uri(path)
-                    .exchange()
-                    .expectStatus()
-                    .isEqualTo(500));
+        .run(context ->
+            WebTestClient.bindToController(context.getBean(Shop.class))
+                .controllerAdvice(new Rethrowing())
+                .configureClient()
+                .responseTimeout(Duration.ofSeconds(60))
+                .build()
+                .post()
+                .uri(path)
+                .exchange()
+                .expectStatus()
+                .isEqualTo(500));
   }
 
   @ParameterizedTest
   @ValueSource(ints = {200, 409})
   void theAnswerOfTheApplicationsHandlerStays(int code) {
     shopWith(Answering.class)
-        .run(
-            context ->
-                webAppContextSetup(context)
-                    .build()
-                    .perform(post("/cut-before-statement?status=" + code))
-                    .andExpect(
-                        result -> assertThat(result.getResponse().getStatus()).isEqualTo(code)));
+        .run(context ->
+            webAppContextSetup(context)
+                .build()
+                .perform(post("/cut-before-statement?status=" + code))
+                .andExpect(result -> assertThat(result.getResponse().getStatus()).isEqualTo(code)));
   }
 }

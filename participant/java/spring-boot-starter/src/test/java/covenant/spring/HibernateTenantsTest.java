@@ -97,28 +97,26 @@ class HibernateTenantsTest {
         .withUserConfiguration(Application.class)
         .withPropertyValues(
             "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"), "covenant.primary=orders")
-        .run(
-            context -> {
-              var factory =
-                  context.getBean(EntityManagerFactory.class).unwrap(SessionFactory.class);
-              var jdbc = new JdbcTemplate(context.getBean(DataSource.class));
-              try (Session first = open(factory, "pg_catalog")) {
-                context
-                    .getBean(Covenant.class)
-                    .run(
-                        null,
-                        tx -> {
-                          check(first);
-                          try (Session second = open(factory, "information_schema")) {
-                            check(second);
-                          }
-                          check(first);
-                          return null;
-                        });
-                assertThat(jdbc.queryForObject(SCHEMA, String.class)).isEqualTo("public");
-                check(first);
-              }
-              assertThat(jdbc.queryForObject(SCHEMA, String.class)).isEqualTo("public");
-            });
+        .run(context -> {
+          var factory = context.getBean(EntityManagerFactory.class).unwrap(SessionFactory.class);
+          var jdbc = new JdbcTemplate(context.getBean(DataSource.class));
+          try (Session first = open(factory, "pg_catalog")) {
+            context
+                .getBean(Covenant.class)
+                .run(
+                    null,
+                    tx -> {
+                      check(first);
+                      try (Session second = open(factory, "information_schema")) {
+                        check(second);
+                      }
+                      check(first);
+                      return null;
+                    });
+            assertThat(jdbc.queryForObject(SCHEMA, String.class)).isEqualTo("public");
+            check(first);
+          }
+          assertThat(jdbc.queryForObject(SCHEMA, String.class)).isEqualTo("public");
+        });
   }
 }

@@ -55,19 +55,18 @@ class InsideRunTest {
   @EnumSource(names = {"NOT_SUPPORTED", "SUPPORTS", "NEVER"})
   void runDoesNotUseTheConnectionOfAMethodWithoutATransaction(Propagation propagation) {
     method.setPropagationBehavior(propagation.value());
-    method.executeWithoutResult(
-        status -> {
-          jdbc.execute("SELECT 1");
-          assertThrows(
-              IOException.class,
-              () ->
-                  covenant.run(
-                      null,
-                      transaction -> {
-                        jdbc.update("INSERT INTO spring_item VALUES (1)");
-                        throw new IOException("the block's own");
-                      }));
-        });
+    method.executeWithoutResult(status -> {
+      jdbc.execute("SELECT 1");
+      assertThrows(
+          IOException.class,
+          () ->
+              covenant.run(
+                  null,
+                  transaction -> {
+                    jdbc.update("INSERT INTO spring_item VALUES (1)");
+                    throw new IOException("the block's own");
+                  }));
+    });
     assertThat(items()).isEmpty();
   }
 
@@ -133,11 +132,10 @@ class InsideRunTest {
         };
     Runnable insert =
         () ->
-            method.executeWithoutResult(
-                status -> {
-                  TransactionSynchronizationManager.registerSynchronization(look);
-                  jdbc.update("INSERT INTO spring_item VALUES (1)");
-                });
+            method.executeWithoutResult(status -> {
+              TransactionSynchronizationManager.registerSynchronization(look);
+              jdbc.update("INSERT INTO spring_item VALUES (1)");
+            });
     assertThrows(
         IOException.class,
         () ->

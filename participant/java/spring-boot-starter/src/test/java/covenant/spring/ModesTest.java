@@ -52,16 +52,15 @@ class ModesTest {
     Servers.table("orders", "spring_item", "(id int)");
     for (int id : List.of(1, 2)) {
       new TransactionTemplate(context.getBean(PlatformTransactionManager.class))
-          .executeWithoutResult(
-              status -> {
-                assertThat(context.getBean(CovenantTransactionManager.class).getTransaction())
-                    .isNotNull();
-                new JdbcTemplate(context.getBean(DataSource.class))
-                    .update("INSERT INTO spring_item VALUES (?)", id);
-                if (id == 1) {
-                  status.setRollbackOnly();
-                }
-              });
+          .executeWithoutResult(status -> {
+            assertThat(context.getBean(CovenantTransactionManager.class).getTransaction())
+                .isNotNull();
+            new JdbcTemplate(context.getBean(DataSource.class))
+                .update("INSERT INTO spring_item VALUES (?)", id);
+            if (id == 1) {
+              status.setRollbackOnly();
+            }
+          });
     }
     assertThat(Servers.sql("orders", "SELECT id FROM spring_item")).containsExactly("2");
   }
@@ -76,13 +75,11 @@ class ModesTest {
   void thePropertyChoosesTheManager(String mode, String pool, boolean isJta, int warnings) {
     try (Logged logged = new Logged()) {
       bare.withPropertyValues("covenant.mode=" + mode, pool + ".url=" + URL)
-          .run(
-              context -> {
-                assertThat(context.getBean(PlatformTransactionManager.class))
-                    .isInstanceOf(
-                        isJta ? JtaTransactionManager.class : JdbcTransactionManager.class);
-                assertAtomic(context);
-              });
+          .run(context -> {
+            assertThat(context.getBean(PlatformTransactionManager.class))
+                .isInstanceOf(isJta ? JtaTransactionManager.class : JdbcTransactionManager.class);
+            assertAtomic(context);
+          });
       assertThat(logged.lines())
           .hasSize(warnings)
           .allMatch(line -> line.contains("covenant.mode=jta"));
@@ -139,11 +136,10 @@ class ModesTest {
   void aManagerThatTheStarterCannotReachIntoStopsTheStart() {
     bare.withPropertyValues("covenant.mode=local", "spring.datasource.url=" + URL)
         .withBean(Sealed.class)
-        .run(
-            context ->
-                assertThat(context)
-                    .getFailure()
-                    .hasMessageContainingAll("doCommit", "covenant.mode=jta"));
+        .run(context ->
+            assertThat(context)
+                .getFailure()
+                .hasMessageContainingAll("doCommit", "covenant.mode=jta"));
   }
 
   static class Homemade extends AbstractDataSource {
@@ -213,9 +209,8 @@ class ModesTest {
     var routed =
         bare.withUserConfiguration(HomemadeRouter.class)
             .withPropertyValues("covenant.mode=local", "covenant.routers=router");
-    routed.run(
-        context ->
-            assertThat(context).getFailure().hasMessageContaining("name the bean of each pool"));
+    routed.run(context ->
+        assertThat(context).getFailure().hasMessageContaining("name the bean of each pool"));
     routed.withPropertyValues("covenant.beans.orders=pool").run(ModesTest::assertAtomic);
   }
 }

@@ -53,42 +53,39 @@ class NestedTest {
 
   /** A method with plain {@code @Transactional}, which listens for the outcome. */
   private void insert(int item) {
-    required.executeWithoutResult(
-        status -> {
-          jdbc.update("INSERT INTO nested_item VALUES (?)", item);
-          TransactionSynchronizationManager.registerSynchronization(
-              new TransactionSynchronization() {
-                @Override
-                public void afterCommit() {
-                  seen.add(item + " committed " + items());
-                }
+    required.executeWithoutResult(status -> {
+      jdbc.update("INSERT INTO nested_item VALUES (?)", item);
+      TransactionSynchronizationManager.registerSynchronization(
+          new TransactionSynchronization() {
+            @Override
+            public void afterCommit() {
+              seen.add(item + " committed " + items());
+            }
 
-                @Override
-                public void afterCompletion(int outcome) {
-                  if (outcome != STATUS_COMMITTED) {
-                    seen.add(item + " undone");
-                  }
-                }
-              });
-        });
+            @Override
+            public void afterCompletion(int outcome) {
+              if (outcome != STATUS_COMMITTED) {
+                seen.add(item + " undone");
+              }
+            }
+          });
+    });
   }
 
   private void children() {
-    nested.executeWithoutResult(
-        status -> {
-          nested.executeWithoutResult(inner -> insert(1));
-          status.setRollbackOnly();
-        });
+    nested.executeWithoutResult(status -> {
+      nested.executeWithoutResult(inner -> insert(1));
+      status.setRollbackOnly();
+    });
     nested.executeWithoutResult(status -> insert(2));
     // The inner method marks the child for rollback, and not the root.
     assertThrows(
         UnexpectedRollbackException.class,
         () ->
-            nested.executeWithoutResult(
-                status -> {
-                  insert(3);
-                  assertThrows(DuplicateKeyException.class, () -> insert(2));
-                }));
+            nested.executeWithoutResult(status -> {
+              insert(3);
+              assertThrows(DuplicateKeyException.class, () -> insert(2));
+            }));
     assertThrows(
         DuplicateKeyException.class,
         () ->

@@ -58,40 +58,34 @@ class OneDatabaseTest {
     List<String> words = new ArrayList<>();
     try (Tap tap = new Tap(URL.substring("jdbc:".length()))) {
       application(tap.redirect(URL), hasStarter)
-          .run(
-              beans -> {
-                DataSource pool = beans.getBean(DataSource.class);
-                assertThat(pool.isWrapperFor(CovenantDataSource.class)).isEqualTo(hasStarter);
-                JdbcTemplate jdbc = new JdbcTemplate(pool);
-                Runnable write = () -> jdbc.update("UPDATE counter SET n = n + 1");
-                Runnable read = () -> jdbc.queryForList("SELECT n FROM counter");
-                jdbc.execute("CREATE TEMP TABLE counter AS SELECT 0 n");
-                tap.takeRequests();
-                inTransaction(beans, method -> {}, write);
-                inTransaction(beans, method -> method.setReadOnly(true), read);
-                inTransaction(beans, method -> method.setTimeout(10), write);
-                inTransaction(
-                    beans,
-                    method ->
-                        method.setIsolationLevel(TransactionDefinition.ISOLATION_SERIALIZABLE),
-                    write);
-                inTransaction(
-                    beans,
-                    method -> {},
-                    () -> {
-                      write.run();
-                      inTransaction(
-                          beans,
-                          method ->
-                              method.setPropagationBehavior(
-                                  TransactionDefinition.PROPAGATION_NESTED),
-                          write);
-                    });
-                WORDS
-                    .matcher(tap.takeRequests())
-                    .results()
-                    .forEach(found -> words.add(found.group()));
-              });
+          .run(beans -> {
+            DataSource pool = beans.getBean(DataSource.class);
+            assertThat(pool.isWrapperFor(CovenantDataSource.class)).isEqualTo(hasStarter);
+            JdbcTemplate jdbc = new JdbcTemplate(pool);
+            Runnable write = () -> jdbc.update("UPDATE counter SET n = n + 1");
+            Runnable read = () -> jdbc.queryForList("SELECT n FROM counter");
+            jdbc.execute("CREATE TEMP TABLE counter AS SELECT 0 n");
+            tap.takeRequests();
+            inTransaction(beans, method -> {}, write);
+            inTransaction(beans, method -> method.setReadOnly(true), read);
+            inTransaction(beans, method -> method.setTimeout(10), write);
+            inTransaction(
+                beans,
+                method -> method.setIsolationLevel(TransactionDefinition.ISOLATION_SERIALIZABLE),
+                write);
+            inTransaction(
+                beans,
+                method -> {},
+                () -> {
+                  write.run();
+                  inTransaction(
+                      beans,
+                      method ->
+                          method.setPropagationBehavior(TransactionDefinition.PROPAGATION_NESTED),
+                      write);
+                });
+            WORDS.matcher(tap.takeRequests()).results().forEach(found -> words.add(found.group()));
+          });
     }
     return words;
   }
@@ -106,16 +100,12 @@ class OneDatabaseTest {
   @Test
   void theLibraryStillKnowsHowTheServerReadsStrings() {
     application(URL + "&options=-c%20standard_conforming_strings=off", true)
-        .run(
-            beans -> {
-              JdbcTemplate jdbc = new JdbcTemplate(beans.getBean(DataSource.class));
-              assertThatThrownBy(
-                      () ->
-                          inTransaction(
-                              beans,
-                              method -> {},
-                              () -> jdbc.execute("SELECT '\\''; COMMIT; SELECT ''")))
-                  .hasStackTraceContaining("COMMIT would end the transaction");
-            });
+        .run(beans -> {
+          JdbcTemplate jdbc = new JdbcTemplate(beans.getBean(DataSource.class));
+          assertThatThrownBy(() ->
+                  inTransaction(
+                      beans, method -> {}, () -> jdbc.execute("SELECT '\\''; COMMIT; SELECT ''")))
+              .hasStackTraceContaining("COMMIT would end the transaction");
+        });
   }
 }

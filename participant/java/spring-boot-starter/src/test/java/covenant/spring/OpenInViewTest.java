@@ -94,27 +94,26 @@ class OpenInViewTest {
             hasOwnPool
                 ? "covenant.primary=orders"
                 : "covenant.databases.orders.url=" + Servers.jdbcUrl("ORDERS_URL"))
-        .run(
-            context -> {
-              Covenant covenant = context.getBean(Covenant.class);
-              var inView = new OpenEntityManagerInViewInterceptor();
-              inView.setEntityManagerFactory(context.getBean(EntityManagerFactory.class));
-              var service =
-                  standaloneSetup(context.getBean(Shop.class))
-                      .addInterceptors(new WebRequestHandlerInterceptorAdapter(inView))
-                      .addFilters(new CovenantFilter(covenant))
-                      .build();
-              covenant.run(
-                  null,
-                  transaction -> {
-                    Call call = transaction.call();
-                    var request = post("/sell").header(Call.CONTEXT_HEADER, call.context());
-                    var answer = new FutureTask<>(() -> service.perform(request).andReturn());
-                    new Thread(answer).start();
-                    call.accept(answer.get().getResponse().getHeader(Call.RECEIPT_HEADER));
-                    return null;
-                  });
-            });
+        .run(context -> {
+          Covenant covenant = context.getBean(Covenant.class);
+          var inView = new OpenEntityManagerInViewInterceptor();
+          inView.setEntityManagerFactory(context.getBean(EntityManagerFactory.class));
+          var service =
+              standaloneSetup(context.getBean(Shop.class))
+                  .addInterceptors(new WebRequestHandlerInterceptorAdapter(inView))
+                  .addFilters(new CovenantFilter(covenant))
+                  .build();
+          covenant.run(
+              null,
+              transaction -> {
+                Call call = transaction.call();
+                var request = post("/sell").header(Call.CONTEXT_HEADER, call.context());
+                var answer = new FutureTask<>(() -> service.perform(request).andReturn());
+                new Thread(answer).start();
+                call.accept(answer.get().getResponse().getHeader(Call.RECEIPT_HEADER));
+                return null;
+              });
+        });
     assertThat(Servers.sql("orders", "SELECT sold FROM spring_article")).containsExactly("1");
   }
 }

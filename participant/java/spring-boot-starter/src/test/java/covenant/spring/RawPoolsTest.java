@@ -47,11 +47,10 @@ class RawPoolsTest {
     switch (way) {
       case COMMIT -> method.execute(status -> jdbc.queryForList("SELECT 1"));
       case ROLLBACK ->
-          method.executeWithoutResult(
-              status -> {
-                jdbc.queryForList("SELECT 1");
-                status.setRollbackOnly();
-              });
+          method.executeWithoutResult(status -> {
+            jdbc.queryForList("SELECT 1");
+            status.setRollbackOnly();
+          });
       case RUN -> covenant.run(null, tx -> jdbc.queryForList("SELECT 1"));
       default -> covenant.run(null, tx -> method.execute(status -> jdbc.queryForList("SELECT 1")));
     }
@@ -72,18 +71,17 @@ class RawPoolsTest {
 
   @Test
   void anyOtherPoolGetsOneWarningWhenATransactionUsesIt() {
-    shop.run(
-        context -> {
-          for (Way way : Way.values()) {
-            DataSource pool = raw();
-            new JdbcTemplate(pool).execute("SELECT 1");
-            use(context, context.getBean(DataSource.class), way);
-            assertThat(logged.lines()).hasSize(way.ordinal());
-            use(context, pool, way);
-            use(context, pool, way);
-            assertThat(logged.lines()).as(way.name()).hasSize(way.ordinal() + 1);
-          }
-        });
+    shop.run(context -> {
+      for (Way way : Way.values()) {
+        DataSource pool = raw();
+        new JdbcTemplate(pool).execute("SELECT 1");
+        use(context, context.getBean(DataSource.class), way);
+        assertThat(logged.lines()).hasSize(way.ordinal());
+        use(context, pool, way);
+        use(context, pool, way);
+        assertThat(logged.lines()).as(way.name()).hasSize(way.ordinal() + 1);
+      }
+    });
     assertThat(logged.lines()).allMatch(line -> line.contains("Covenant.dataSource"));
   }
 }

@@ -69,15 +69,12 @@ class SendersTest {
 
   @Test
   void aSendInATransactionIsRefused() {
-    application.run(
-        context -> {
-          assertThatThrownBy(() -> toKafka(context)).hasMessageContaining("covenant.outside=kafka");
-          assertThatThrownBy(() -> toRabbit(context))
-              .hasMessageContaining("covenant.outside=rabbit");
-          assertThatThrownBy(
-                  () -> context.getBean(RabbitTemplate.class).convertAndSend("sales", "pen"))
-              .hasStackTraceContaining("the broker was used");
-        });
+    application.run(context -> {
+      assertThatThrownBy(() -> toKafka(context)).hasMessageContaining("covenant.outside=kafka");
+      assertThatThrownBy(() -> toRabbit(context)).hasMessageContaining("covenant.outside=rabbit");
+      assertThatThrownBy(() -> context.getBean(RabbitTemplate.class).convertAndSend("sales", "pen"))
+          .hasStackTraceContaining("the broker was used");
+    });
     assertThat(producer.history()).isEmpty();
   }
 
@@ -85,12 +82,11 @@ class SendersTest {
   void thePropertyAllowsIt() {
     application
         .withPropertyValues("covenant.outside=kafka,rabbit")
-        .run(
-            context -> {
-              toKafka(context);
-              assertThatThrownBy(() -> toRabbit(context))
-                  .hasStackTraceContaining("the broker was used");
-            });
+        .run(context -> {
+          toKafka(context);
+          assertThatThrownBy(() -> toRabbit(context))
+              .hasStackTraceContaining("the broker was used");
+        });
     assertThat(producer.history()).hasSize(1);
   }
 
@@ -131,38 +127,34 @@ class SendersTest {
   @ValueSource(strings = {"method", "run", "JTA"})
   void eachSendThatFailsAfterTheCommitIsLoggedAndCounted(String outermost) {
     Servers.table("orders", "spring_item", "(id int)");
-    application.run(
-        context -> {
-          var meters = new SimpleMeterRegistry();
-          context.getBeansOfType(MeterBinder.class).values().forEach(one -> one.bindTo(meters));
-          var failed = meters.get("covenant.callbacks.failed").functionCounter();
-          double before = failed.count();
-          Covenant covenant = context.getBean(Covenant.class);
-          var method = new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
-          TransactionCallback<Integer> work =
-              status -> {
-                sendsThatFailAtCommit().forEach(Runnable::run);
-                return context
-                    .getBean(JdbcTemplate.class)
-                    .update("INSERT INTO spring_item VALUES (1)");
-              };
-          try (Logged logged = new Logged()) {
-            switch (outermost) {
-              case "method" -> method.execute(work);
-              case "run" -> covenant.run(null, transaction -> method.execute(work));
-              default -> {
-                covenant.transactionManager().begin();
-                method.execute(work);
-                covenant.transactionManager().commit();
-              }
-            }
-            assertThat(logged.lines())
-                .hasSize(3)
-                .allMatch(
-                    line -> line.matches("ERROR the transaction has committed.*was not sent.*"));
+    application.run(context -> {
+      var meters = new SimpleMeterRegistry();
+      context.getBeansOfType(MeterBinder.class).values().forEach(one -> one.bindTo(meters));
+      var failed = meters.get("covenant.callbacks.failed").functionCounter();
+      double before = failed.count();
+      Covenant covenant = context.getBean(Covenant.class);
+      var method = new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
+      TransactionCallback<Integer> work =
+          status -> {
+            sendsThatFailAtCommit().forEach(Runnable::run);
+            return context.getBean(JdbcTemplate.class).update("INSERT INTO spring_item VALUES (1)");
+          };
+      try (Logged logged = new Logged()) {
+        switch (outermost) {
+          case "method" -> method.execute(work);
+          case "run" -> covenant.run(null, transaction -> method.execute(work));
+          default -> {
+            covenant.transactionManager().begin();
+            method.execute(work);
+            covenant.transactionManager().commit();
           }
-          assertThat(failed.count() - before).isEqualTo(3);
-        });
+        }
+        assertThat(logged.lines())
+            .hasSize(3)
+            .allMatch(line -> line.matches("ERROR the transaction has committed.*was not sent.*"));
+      }
+      assertThat(failed.count() - before).isEqualTo(3);
+    });
     assertThat(Servers.sql("orders", "SELECT id FROM spring_item")).containsExactly("1");
   }
 }

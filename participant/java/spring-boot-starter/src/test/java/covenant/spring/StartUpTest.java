@@ -56,15 +56,14 @@ class StartUpTest {
             "covenant.databases.archive.url=" + Servers.jdbcUrl("ORDERS_URL"),
             "covenant.databases.orders.hikari.maximum-pool-size=3",
             "covenant.primary=orders")
-        .run(
-            context -> {
-              assertThat(context.getBean(PlatformTransactionManager.class))
-                  .isInstanceOf(SpringTransactions.class);
-              assertThat(context).hasBean("archiveDataSource").hasBean("archiveJdbcClient");
-              DataSource primary = context.getBean(JdbcTemplate.class).getDataSource();
-              assertThat(primary.unwrap(CovenantDataSource.class).name()).isEqualTo("orders");
-              assertThat(primary.unwrap(HikariDataSource.class).getMaximumPoolSize()).isEqualTo(3);
-            });
+        .run(context -> {
+          assertThat(context.getBean(PlatformTransactionManager.class))
+              .isInstanceOf(SpringTransactions.class);
+          assertThat(context).hasBean("archiveDataSource").hasBean("archiveJdbcClient");
+          DataSource primary = context.getBean(JdbcTemplate.class).getDataSource();
+          assertThat(primary.unwrap(CovenantDataSource.class).name()).isEqualTo("orders");
+          assertThat(primary.unwrap(HikariDataSource.class).getMaximumPoolSize()).isEqualTo(3);
+        });
   }
 
   static class OwnPool {
@@ -78,10 +77,9 @@ class StartUpTest {
   void anApplicationMayBringItsOwnPool() {
     bare.withUserConfiguration(OwnPool.class)
         .withPropertyValues("covenant.keys-in=orders")
-        .run(
-            context ->
-                assertThat(context.getBean(PlatformTransactionManager.class))
-                    .isInstanceOf(SpringTransactions.class));
+        .run(context ->
+            assertThat(context.getBean(PlatformTransactionManager.class))
+                .isInstanceOf(SpringTransactions.class));
   }
 
   @ParameterizedTest
@@ -105,15 +103,13 @@ class StartUpTest {
   @Test
   void transactionsThatWouldNotBeAtomicStopTheStart() {
     bare.withPropertyValues("spring.datasource.url=" + Servers.jdbcUrl("ORDERS_URL"))
-        .run(
-            context ->
-                assertThat(context).getFailure().hasMessageContaining("Covenant has no database"));
+        .run(context ->
+            assertThat(context).getFailure().hasMessageContaining("Covenant has no database"));
     shop.withBean(
             PlatformTransactionManager.class,
             () -> new JdbcTransactionManager(new HikariDataSource()))
-        .run(
-            context ->
-                assertThat(context).getFailure().hasMessageContaining("would commit separately"));
+        .run(context ->
+            assertThat(context).getFailure().hasMessageContaining("would commit separately"));
   }
 
   @ParameterizedTest
@@ -126,14 +122,13 @@ class StartUpTest {
       })
   void noErrorHasAPassword(String property) {
     shop.withPropertyValues("covenant.databases.orders." + property)
-        .run(
-            context -> {
-              StringWriter trace = new StringWriter();
-              context.getStartupFailure().printStackTrace(new PrintWriter(trace));
-              assertThat(trace.toString())
-                  .contains("covenant.databases.orders")
-                  .doesNotContain("sesame");
-            });
+        .run(context -> {
+          StringWriter trace = new StringWriter();
+          context.getStartupFailure().printStackTrace(new PrintWriter(trace));
+          assertThat(trace.toString())
+              .contains("covenant.databases.orders")
+              .doesNotContain("sesame");
+        });
   }
 
   @Test
@@ -147,14 +142,13 @@ class StartUpTest {
   @Test
   void springsPoolSettingsApplyToThePrimaryDatabase() {
     shop.withPropertyValues("spring.datasource.hikari.maximum-pool-size=2")
-        .run(
-            context ->
-                assertThat(
-                        context
-                            .getBean(DataSource.class)
-                            .unwrap(HikariDataSource.class)
-                            .getMaximumPoolSize())
-                    .isEqualTo(2));
+        .run(context ->
+            assertThat(
+                    context
+                        .getBean(DataSource.class)
+                        .unwrap(HikariDataSource.class)
+                        .getMaximumPoolSize())
+                .isEqualTo(2));
   }
 
   @Test
@@ -164,24 +158,20 @@ class StartUpTest {
                 "first", DataSource.class, HikariDataSource::new, bean -> bean.setPrimary(true))
             .withBean("second", DataSource.class, HikariDataSource::new)
             .withPropertyValues("covenant.primary=orders");
-    two.run(
-        context ->
-            assertThat(context).getFailure().hasMessageContaining("covenant.beans.NAME=second"));
+    two.run(context ->
+        assertThat(context).getFailure().hasMessageContaining("covenant.beans.NAME=second"));
     two.withPropertyValues("covenant.outside=second")
-        .run(
-            context ->
-                assertThat(Routes.takesPart(context.getBean("second", DataSource.class)))
-                    .isFalse());
+        .run(context ->
+            assertThat(Routes.takesPart(context.getBean("second", DataSource.class))).isFalse());
     two.withPropertyValues("covenant.beans.stock=second")
-        .run(
-            context ->
-                assertThat(
-                        context
-                            .getBean("stockJdbcTemplate", JdbcTemplate.class)
-                            .getDataSource()
-                            .unwrap(CovenantDataSource.class)
-                            .name())
-                    .isEqualTo("stock"));
+        .run(context ->
+            assertThat(
+                    context
+                        .getBean("stockJdbcTemplate", JdbcTemplate.class)
+                        .getDataSource()
+                        .unwrap(CovenantDataSource.class)
+                        .name())
+                .isEqualTo("stock"));
     // An application that adopts no pool may keep a raw one on purpose.
     shop.withBean("raw", DataSource.class, HikariDataSource::new)
         .run(context -> assertThat(context).hasNotFailed());
@@ -194,9 +184,8 @@ class StartUpTest {
     factory.setPackagesToScan(getClass().getPackageName());
     factory.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
     shop.withBean(LocalContainerEntityManagerFactoryBean.class, () -> factory)
-        .run(
-            context ->
-                assertThat(context).getFailure().hasMessageContaining("would never be written"));
+        .run(context ->
+            assertThat(context).getFailure().hasMessageContaining("would never be written"));
   }
 
   static class OwnManager {
@@ -216,23 +205,20 @@ class StartUpTest {
     Servers.table("orders", "spring_item", "(id int)");
     shop.withUserConfiguration(OwnManager.class)
         .withPropertyValues(kind)
-        .run(
-            context -> {
-              JdbcTemplate jdbc = context.getBean(JdbcTemplate.class);
-              var method =
-                  new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
-              method.setPropagationBehavior(TransactionDefinition.PROPAGATION_NOT_SUPPORTED);
-              Block<Integer, RuntimeException> failing =
-                  transaction ->
-                      jdbc.update("INSERT INTO spring_item VALUES (1)") + jdbc.update("wrong");
-              method.executeWithoutResult(
-                  status -> {
-                    jdbc.execute("SELECT 1");
-                    assertThrows(
-                        DataAccessException.class,
-                        () -> context.getBean(Covenant.class).run(null, failing));
-                  });
-            });
+        .run(context -> {
+          JdbcTemplate jdbc = context.getBean(JdbcTemplate.class);
+          var method = new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
+          method.setPropagationBehavior(TransactionDefinition.PROPAGATION_NOT_SUPPORTED);
+          Block<Integer, RuntimeException> failing =
+              transaction ->
+                  jdbc.update("INSERT INTO spring_item VALUES (1)") + jdbc.update("wrong");
+          method.executeWithoutResult(status -> {
+            jdbc.execute("SELECT 1");
+            assertThrows(
+                DataAccessException.class,
+                () -> context.getBean(Covenant.class).run(null, failing));
+          });
+        });
     assertThat(Servers.sql("orders", "SELECT id FROM spring_item")).isEmpty();
   }
 

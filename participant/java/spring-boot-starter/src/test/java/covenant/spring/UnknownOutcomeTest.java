@@ -44,17 +44,15 @@ class UnknownOutcomeTest {
         .withPropertyValues(
             "covenant.databases.orders.url=" + Servers.jdbcUrl("ORDERS_URL"),
             "spring.transaction.rollback-on-commit-failure=true")
-        .run(
-            context -> {
-              var method =
-                  new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
-              JdbcTemplate jdbc = context.getBean(JdbcTemplate.class);
-              var error =
-                  assertThrows(
-                      TransactionSystemException.class,
-                      () -> method.executeWithoutResult(status -> loseTheConnection(jdbc)));
-              assertThat(Errors.effect(error)).isEqualTo(Effect.UNKNOWN);
-            });
+        .run(context -> {
+          var method = new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
+          JdbcTemplate jdbc = context.getBean(JdbcTemplate.class);
+          var error =
+              assertThrows(
+                  TransactionSystemException.class,
+                  () -> method.executeWithoutResult(status -> loseTheConnection(jdbc)));
+          assertThat(Errors.effect(error)).isEqualTo(Effect.UNKNOWN);
+        });
     assertThat(heard).containsExactly(TransactionSynchronization.STATUS_UNKNOWN);
   }
 }

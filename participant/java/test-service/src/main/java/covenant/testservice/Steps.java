@@ -94,18 +94,17 @@ class Steps {
             step.pad() == null
                 ? Map.of("steps", step.inner())
                 : Map.of("steps", step.inner(), "pad", step.pad()))
-        .exchange(
-            (request, response) -> {
-              if (!response.getStatusCode().is2xxSuccessful()) {
-                throw response.createException();
-              }
-              var body = new BufferedReader(new InputStreamReader(response.getBody(), UTF_8));
-              return switch (Objects.requireNonNullElse(step.read(), "all")) {
-                case "nothing" -> "";
-                case "part" -> body.readLine();
-                default -> body.transferTo(Writer.nullWriter());
-              };
-            });
+        .exchange((request, response) -> {
+          if (!response.getStatusCode().is2xxSuccessful()) {
+            throw response.createException();
+          }
+          var body = new BufferedReader(new InputStreamReader(response.getBody(), UTF_8));
+          return switch (Objects.requireNonNullElse(step.read(), "all")) {
+            case "nothing" -> "";
+            case "part" -> body.readLine();
+            default -> body.transferTo(Writer.nullWriter());
+          };
+        });
   }
 
   private void runOnOwnConnection(Step step) {

@@ -83,11 +83,10 @@ class FrameworksTest extends OnTwoDatabases {
             throw new NoClassDefFoundError("a/cache/Client");
           }
         };
-    inMethod(
-        () -> {
-          TransactionSynchronizationManager.registerSynchronization(failing);
-          addTo(Way.JPA);
-        });
+    inMethod(() -> {
+      TransactionSynchronizationManager.registerSynchronization(failing);
+      addTo(Way.JPA);
+    });
     assertThat(rows()).containsExactly(1L, 2L);
   }
 
@@ -96,18 +95,17 @@ class FrameworksTest extends OnTwoDatabases {
     assertThrows(
         Declined.class,
         () ->
-            inRun(
-                () -> {
-                  addTo(Way.MYBATIS);
-                  inMethod(Propagation.REQUIRES_NEW, () -> ways.add(Way.MYBATIS, 3));
-                  inMethod(Propagation.NOT_SUPPORTED, () -> ways.add(Way.JDBC_TEMPLATE, 4));
-                  var suspended = covenant.transactionManager().suspend();
-                  ways.add(Way.SECOND_JDBC_TEMPLATE, 5);
-                  assertDoesNotThrow(() -> covenant.transactionManager().resume(suspended));
-                  listeners.inBackground(() -> ways.add(Way.JPA, 6)).join();
-                  ways.add(Way.MYBATIS, 7);
-                  throw new Declined();
-                }));
+            inRun(() -> {
+              addTo(Way.MYBATIS);
+              inMethod(Propagation.REQUIRES_NEW, () -> ways.add(Way.MYBATIS, 3));
+              inMethod(Propagation.NOT_SUPPORTED, () -> ways.add(Way.JDBC_TEMPLATE, 4));
+              var suspended = covenant.transactionManager().suspend();
+              ways.add(Way.SECOND_JDBC_TEMPLATE, 5);
+              assertDoesNotThrow(() -> covenant.transactionManager().resume(suspended));
+              listeners.inBackground(() -> ways.add(Way.JPA, 6)).join();
+              ways.add(Way.MYBATIS, 7);
+              throw new Declined();
+            }));
     assertThat(rows()).containsExactly(3L, 4L, 5L, 6L);
   }
 
@@ -125,14 +123,10 @@ class FrameworksTest extends OnTwoDatabases {
   void aConnectionThatOpenInViewHoldsJoins() {
     failThenCommit(
         work ->
-            inView(
-                () -> {
-                  ways.entities
-                      .createQuery("from entry", Object.class)
-                      .getResultStream()
-                      .findFirst();
-                  inMethod(work);
-                }),
+            inView(() -> {
+              ways.entities.createQuery("from entry", Object.class).getResultStream().findFirst();
+              inMethod(work);
+            }),
         () -> {
           addTo(Way.JPA);
           ways.entities.flush();
@@ -147,11 +141,10 @@ class FrameworksTest extends OnTwoDatabases {
     for (Consumer<Runnable> transaction :
         List.<Consumer<Runnable>>of(this::inMethod, this::inRun)) {
       String note = UUID.randomUUID().toString();
-      inView(
-          () -> {
-            Application.Entry entry = ways.entities.find(Application.Entry.class, 1L);
-            transaction.accept(() -> entry.note = note);
-          });
+      inView(() -> {
+        Application.Entry entry = ways.entities.find(Application.Entry.class, 1L);
+        transaction.accept(() -> entry.note = note);
+      });
       assertThat(Servers.sql("orders", "SELECT note FROM entry")).containsExactly(note);
     }
   }
@@ -183,13 +176,11 @@ class FrameworksTest extends OnTwoDatabases {
   @Test
   void thePoolKeepsItsSettingsAndItsMetrics() {
     assertThat(ways.pool.getMaximumPoolSize()).isEqualTo(4);
-    inMethod(
-        () -> {
-          addTo(Way.JDBC_TEMPLATE);
-          assertThat(
-                  meters.get("jdbc.connections.active").tag("name", "dataSource").gauge().value())
-              .isEqualTo(1);
-        });
+    inMethod(() -> {
+      addTo(Way.JDBC_TEMPLATE);
+      assertThat(meters.get("jdbc.connections.active").tag("name", "dataSource").gauge().value())
+          .isEqualTo(1);
+    });
     assertThat(
             meters
                 .get("covenant.transactions")

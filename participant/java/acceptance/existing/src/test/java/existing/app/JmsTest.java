@@ -55,18 +55,16 @@ class JmsTest extends OnTwoDatabases {
   /** The first delivery fails in the listener, and the second one at the commit. */
   private void deliverThreeTimes(String queue, Consumer<Consumer<String>> listen) {
     AtomicInteger deliveries = new AtomicInteger();
-    listen.accept(
-        message ->
-            inMethod(
-                () -> {
-                  int delivery = deliveries.incrementAndGet();
-                  ways.add(Way.SECOND_JDBC_TEMPLATE, delivery);
-                  if (delivery == 1) {
-                    throw new Declined();
-                  } else if (delivery == 2) {
-                    ways.orders.update("INSERT INTO entry VALUES (8, 'same'), (9, 'same')");
-                  }
-                }));
+    listen.accept(message ->
+        inMethod(() -> {
+          int delivery = deliveries.incrementAndGet();
+          ways.add(Way.SECOND_JDBC_TEMPLATE, delivery);
+          if (delivery == 1) {
+            throw new Declined();
+          } else if (delivery == 2) {
+            ways.orders.update("INSERT INTO entry VALUES (8, 'same'), (9, 'same')");
+          }
+        }));
     jms.convertAndSend(queue, "pen");
     Servers.await("the message is handled", () -> !rows().isEmpty() && waitingIn(queue) == 0);
     assertThat(rows()).containsExactly(3L);
@@ -192,21 +190,19 @@ class JmsTest extends OnTwoDatabases {
                       .setPriority(1)
                       .send(simple.createQueue("receipts"), "pen"),
               () -> jms.receive("receipts"));
-      inMethod(
-          () ->
-              context.publishEvent(
-                  new Listeners.AfterCommit(() -> jms.convertAndSend("receipts", "after"))));
+      inMethod(() ->
+          context.publishEvent(
+              new Listeners.AfterCommit(() -> jms.convertAndSend("receipts", "after"))));
       for (Executable use : uses) {
         // Catching the refusal does not let the transaction commit without its message.
         assertThrows(
             UnexpectedRollbackException.class,
             () ->
-                inMethod(
-                    () -> {
-                      ways.add(Way.JDBC_TEMPLATE, 1);
-                      assertThat(assertThrows(RuntimeException.class, use))
-                          .hasStackTraceContaining("covenant.outside=jms");
-                    }));
+                inMethod(() -> {
+                  ways.add(Way.JDBC_TEMPLATE, 1);
+                  assertThat(assertThrows(RuntimeException.class, use))
+                      .hasStackTraceContaining("covenant.outside=jms");
+                }));
       }
     }
     assertThat(rows()).isEmpty();

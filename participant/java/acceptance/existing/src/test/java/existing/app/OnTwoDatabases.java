@@ -106,11 +106,10 @@ abstract class OnTwoDatabases {
     assertThrows(
         Declined.class,
         () ->
-            transaction.accept(
-                () -> {
-                  work.run();
-                  throw new Declined();
-                }));
+            transaction.accept(() -> {
+              work.run();
+              throw new Declined();
+            }));
     assertThat(rows()).isEmpty();
     transaction.accept(work);
     assertThat(rows()).containsExactly(expected);

@@ -94,14 +94,10 @@ class RandomTest extends OnTwoDatabases {
   private void child(int depth) {
     // A child is refused while an EntityManager is in use.
     if (TransactionSynchronizationManager.getResourceMap().values().stream()
-        .anyMatch(
-            held ->
-                held instanceof EntityManagerHolder open
-                    && open.getEntityManager()
-                            .unwrap(Session.class)
-                            .getStatistics()
-                            .getEntityCount()
-                        > 0)) {
+        .anyMatch(held ->
+            held instanceof EntityManagerHolder open
+                && open.getEntityManager().unwrap(Session.class).getStatistics().getEntityCount()
+                    > 0)) {
       return;
     }
     int before = expected.size();
@@ -141,10 +137,9 @@ class RandomTest extends OnTwoDatabases {
       case 1 -> covenant.transaction().setRollbackOnly();
       case 2 ->
           context.publishEvent(
-              new Listeners.BeforeCommit(
-                  () -> {
-                    throw new Declined();
-                  }));
+              new Listeners.BeforeCommit(() -> {
+                throw new Declined();
+              }));
       case 3 -> {
         ways.add(Way.SECOND_JDBC_TEMPLATE, -1);
         ways.add(Way.SECOND_FACTORY, -1);

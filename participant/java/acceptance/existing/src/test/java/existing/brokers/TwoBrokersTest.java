@@ -74,13 +74,12 @@ class TwoBrokersTest {
       for (boolean commits : new boolean[] {false, true}) {
         context
             .getBean(TransactionTemplate.class)
-            .executeWithoutResult(
-                status -> {
-                  factories.forEach(one -> new JmsTemplate(one).convertAndSend("letters", "pen"));
-                  if (!commits) {
-                    status.setRollbackOnly();
-                  }
-                });
+            .executeWithoutResult(status -> {
+              factories.forEach(one -> new JmsTemplate(one).convertAndSend("letters", "pen"));
+              if (!commits) {
+                status.setRollbackOnly();
+              }
+            });
       }
       Servers.await(
           "each broker has its letters",

@@ -188,13 +188,11 @@ class DynamicTest {
           add.run();
           app.routes().inStock(add);
         };
-    assertThatThrownBy(
-            () ->
-                transaction.accept(
-                    () -> {
-                      work.run();
-                      throw new IllegalArgumentException("declined");
-                    }))
+    assertThatThrownBy(() ->
+            transaction.accept(() -> {
+              work.run();
+              throw new IllegalArgumentException("declined");
+            }))
         .hasMessage("declined");
     assertThat(counts()).isEqualTo("0 0");
     transaction.accept(work);
@@ -207,67 +205,59 @@ class DynamicTest {
     named
         .withUserConfiguration(OnJdbc.class)
         .withPropertyValues("covenant.mode=" + mode)
-        .run(
-            context -> {
-              App app = new App(context);
-              var router = context.getBean(DynamicRoutingDataSource.class);
-              var myBatis = new SqlSessionFactoryBean();
-              myBatis.setDataSource(router);
-              myBatis.getObject().getConfiguration().addMapper(Packets.class);
-              Packets packets =
-                  new SqlSessionTemplate(myBatis.getObject()).getMapper(Packets.class);
-              for (Runnable add :
-                  List.<Runnable>of(
-                      app::add, app::addOnConnection, packets::add, () -> app.inMethod(app::add))) {
-                assertAtomic(app, app::inMethod, add);
-                assertAtomic(app, app::inRun, add);
-              }
+        .run(context -> {
+          App app = new App(context);
+          var router = context.getBean(DynamicRoutingDataSource.class);
+          var myBatis = new SqlSessionFactoryBean();
+          myBatis.setDataSource(router);
+          myBatis.getObject().getConfiguration().addMapper(Packets.class);
+          Packets packets = new SqlSessionTemplate(myBatis.getObject()).getMapper(Packets.class);
+          for (Runnable add :
+              List.<Runnable>of(
+                  app::add, app::addOnConnection, packets::add, () -> app.inMethod(app::add))) {
+            assertAtomic(app, app::inMethod, add);
+            assertAtomic(app, app::inRun, add);
+          }
 
-              List<String> read = new ArrayList<>();
-              Runnable reading =
-                  () ->
-                      app.routes()
-                          .inCopy(
-                              () ->
-                                  read.add(
-                                      app.jdbc()
-                                          .queryForObject(
-                                              "SELECT current_database()", String.class)));
-              reading.run();
-              app.inMethod(
-                  () -> {
+          List<String> read = new ArrayList<>();
+          Runnable reading =
+              () ->
+                  app.routes()
+                      .inCopy(() ->
+                          read.add(
+                              app.jdbc()
+                                  .queryForObject("SELECT current_database()", String.class)));
+          reading.run();
+          app.inMethod(() -> {
+            app.add();
+            reading.run();
+          });
+          assertThat(read)
+              .containsExactly("other", Servers.sql("orders", "SELECT current_database()").get(0));
+
+          assertThatThrownBy(() ->
+                  app.inMethod(() -> {
                     app.add();
-                    reading.run();
-                  });
-              assertThat(read)
-                  .containsExactly(
-                      "other", Servers.sql("orders", "SELECT current_database()").get(0));
+                    app.routes().inCopy(packets::add);
+                  }))
+              .hasStackTraceContaining("its pool has no name");
 
-              assertThatThrownBy(
-                      () ->
-                          app.inMethod(
-                              () -> {
-                                app.add();
-                                app.routes().inCopy(packets::add);
-                              }))
-                  .hasStackTraceContaining("its pool has no name");
+          empty();
+          var later =
+              new TransactionSynchronization() {
+                @Override
+                public void afterCommit() {
+                  app.routes().inStock(app::add);
+                }
+              };
+          app.inMethod(() -> TransactionSynchronizationManager.registerSynchronization(later));
+          assertThat(counts()).isEqualTo("0 1");
 
-              empty();
-              var later =
-                  new TransactionSynchronization() {
-                    @Override
-                    public void afterCommit() {
-                      app.routes().inStock(app::add);
-                    }
-                  };
-              app.inMethod(() -> TransactionSynchronizationManager.registerSynchronization(later));
-              assertThat(counts()).isEqualTo("0 1");
-
-              router.addDataSource(
-                  "stock_1", new DriverManagerDataSource(Servers.jdbcUrl("STOCK_URL")));
-              assertThatThrownBy(() -> app.inMethod(() -> app.routes().inStock(app::add)))
-                  .hasStackTraceContaining("was added after the start");
-            });
+          router.addDataSource(
+              "stock_1", new DriverManagerDataSource(Servers.jdbcUrl("STOCK_URL")));
+          assertThatThrownBy(() -> app.inMethod(() -> app.routes().inStock(app::add)))
+              .hasStackTraceContaining("was added after the start");
+        });
   }
 
   @ParameterizedTest
@@ -276,22 +266,21 @@ class DynamicTest {
     named
         .withUserConfiguration(OnJpa.class)
         .withPropertyValues("covenant.mode=" + mode)
-        .run(
-            context -> {
-              App app = new App(context);
-              var entities =
-                  SharedEntityManagerCreator.createSharedEntityManager(
-                      context.getBean(EntityManagerFactory.class));
-              Runnable add = () -> app.inMethod(() -> entities.persist(new Packet()));
-              Servers.sql("stock", ADD);
-              for (Runnable work :
-                  List.of(add, () -> entities.remove(entities.find(Packet.class, 1)))) {
-                assertThatThrownBy(() -> app.inMethod(() -> app.routes().inStock(work)))
-                    .hasStackTraceContaining("inside Covenant.run");
-              }
-              assertThat(counts()).isEqualTo("0 1");
-              assertAtomic(app, app::inRun, add);
-            });
+        .run(context -> {
+          App app = new App(context);
+          var entities =
+              SharedEntityManagerCreator.createSharedEntityManager(
+                  context.getBean(EntityManagerFactory.class));
+          Runnable add = () -> app.inMethod(() -> entities.persist(new Packet()));
+          Servers.sql("stock", ADD);
+          for (Runnable work :
+              List.of(add, () -> entities.remove(entities.find(Packet.class, 1)))) {
+            assertThatThrownBy(() -> app.inMethod(() -> app.routes().inStock(work)))
+                .hasStackTraceContaining("inside Covenant.run");
+          }
+          assertThat(counts()).isEqualTo("0 1");
+          assertAtomic(app, app::inRun, add);
+        });
   }
 
   static class Lazy {
@@ -318,11 +307,10 @@ class DynamicTest {
   void aRouterBehindALazyProxyFollowsToo() {
     named
         .withUserConfiguration(Lazy.class, OnJdbc.class)
-        .run(
-            context -> {
-              App app = new App(context);
-              assertAtomic(app, app::inMethod, app::add);
-            });
+        .run(context -> {
+          App app = new App(context);
+          assertAtomic(app, app::inMethod, app::add);
+        });
   }
 
   @Test
@@ -330,24 +318,19 @@ class DynamicTest {
     unnamed
         .withUserConfiguration(OnJdbc.class)
         .withPropertyValues("covenant.primary=orders")
-        .run(
-            context -> {
-              App app = new App(context);
-              app.inRun(
-                  () -> {
-                    app.inMethod(app::add);
-                    app.routes()
-                        .inCopy(
-                            () ->
-                                app.inMethod(
-                                    () -> app.jdbc().queryForList("SELECT n FROM packet")));
-                  });
-              for (Runnable add : List.<Runnable>of(app::add, app::addOnConnection)) {
-                assertThatThrownBy(() -> app.inMethod(() -> app.routes().inStock(add)))
-                    .hasStackTraceContaining("covenant.beans.NAME=BEAN/KEY");
-              }
-              assertThat(counts()).isEqualTo("1 0");
-            });
+        .run(context -> {
+          App app = new App(context);
+          app.inRun(() -> {
+            app.inMethod(app::add);
+            app.routes()
+                .inCopy(() -> app.inMethod(() -> app.jdbc().queryForList("SELECT n FROM packet")));
+          });
+          for (Runnable add : List.<Runnable>of(app::add, app::addOnConnection)) {
+            assertThatThrownBy(() -> app.inMethod(() -> app.routes().inStock(add)))
+                .hasStackTraceContaining("covenant.beans.NAME=BEAN/KEY");
+          }
+          assertThat(counts()).isEqualTo("1 0");
+        });
   }
 
   @Test
@@ -355,24 +338,21 @@ class DynamicTest {
     named
         .withUserConfiguration(OnJdbc.class)
         .withPropertyValues("covenant.mode=local")
-        .run(
-            context -> {
-              App app = new App(context);
-              assertThatThrownBy(
-                      () -> app.routes().inRoutersTransaction(() -> app.inMethod(app::add)))
-                  .hasStackTraceContaining("use @Transactional in its place");
-              var method =
-                  new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
-              Consumer<TransactionStatus> undoing =
-                  status -> {
-                    Object savepoint = status.createSavepoint();
-                    app.routes().inStock(app::add);
-                    status.rollbackToSavepoint(savepoint);
-                  };
-              assertThatThrownBy(() -> method.executeWithoutResult(undoing))
-                  .hasStackTraceContaining("use a NESTED method");
-              assertThat(counts()).isEqualTo("0 0");
-            });
+        .run(context -> {
+          App app = new App(context);
+          assertThatThrownBy(() -> app.routes().inRoutersTransaction(() -> app.inMethod(app::add)))
+              .hasStackTraceContaining("use @Transactional in its place");
+          var method = new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
+          Consumer<TransactionStatus> undoing =
+              status -> {
+                Object savepoint = status.createSavepoint();
+                app.routes().inStock(app::add);
+                status.rollbackToSavepoint(savepoint);
+              };
+          assertThatThrownBy(() -> method.executeWithoutResult(undoing))
+              .hasStackTraceContaining("use a NESTED method");
+          assertThat(counts()).isEqualTo("0 0");
+        });
   }
 
   @ParameterizedTest
@@ -381,25 +361,21 @@ class DynamicTest {
     named
         .withUserConfiguration(OnJdbc.class)
         .withPropertyValues("covenant.mode=" + mode)
-        .run(
-            context -> {
-              App app = new App(context);
-              var nested =
-                  new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
-              nested.setPropagationBehavior(Propagation.NESTED.value());
-              app.inMethod(
-                  () -> {
-                    app.add();
-                    nested.executeWithoutResult(
-                        status -> {
-                          app.add();
-                          app.routes().inStock(app::add);
-                          status.setRollbackOnly();
-                        });
-                    app.routes().inStock(app::add);
-                  });
-              assertThat(counts()).isEqualTo("1 1");
+        .run(context -> {
+          App app = new App(context);
+          var nested = new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
+          nested.setPropagationBehavior(Propagation.NESTED.value());
+          app.inMethod(() -> {
+            app.add();
+            nested.executeWithoutResult(status -> {
+              app.add();
+              app.routes().inStock(app::add);
+              status.setRollbackOnly();
             });
+            app.routes().inStock(app::add);
+          });
+          assertThat(counts()).isEqualTo("1 1");
+        });
   }
 
   @Test
@@ -407,11 +383,9 @@ class DynamicTest {
     unnamed
         .withUserConfiguration(OnJdbc.class)
         .withPropertyValues("covenant.beans.orders=dataSource/master")
-        .run(
-            context ->
-                assertThat(context)
-                    .getFailure()
-                    .hasMessageContaining(
-                        "[dataSource/copy, dataSource/master, dataSource/stock_1]"));
+        .run(context ->
+            assertThat(context)
+                .getFailure()
+                .hasMessageContaining("[dataSource/copy, dataSource/master, dataSource/stock_1]"));
   }
 }

@@ -59,13 +59,12 @@ final class OtherManagers extends Script {
           scene(
               name + " in a method",
               () ->
-                  method(
-                      status -> {
-                        add(1);
-                        attempt("middle", step);
-                        add(4);
-                        declineIf(failing.equals("outer"));
-                      }));
+                  method(status -> {
+                    add(1);
+                    attempt("middle", step);
+                    add(4);
+                    declineIf(failing.equals("outer"));
+                  }));
         }
       }
     }
@@ -78,15 +77,14 @@ final class OtherManagers extends Script {
       scene(
           "a lock" + (fails ? " in a method that fails" : ""),
           () ->
-              method(
-                  status -> {
-                    run(other, REQUIRES_NEW, unused -> insert(1));
-                    attempt("held", () -> run(other, REQUIRES_NEW, unused -> insert(1)));
-                    see("committed", this::committed);
-                    add(2);
-                    declineIf(fails);
-                    run(other, REQUIRES_NEW, unused -> insert(3));
-                  }));
+              method(status -> {
+                run(other, REQUIRES_NEW, unused -> insert(1));
+                attempt("held", () -> run(other, REQUIRES_NEW, unused -> insert(1)));
+                see("committed", this::committed);
+                add(2);
+                declineIf(fails);
+                run(other, REQUIRES_NEW, unused -> insert(3));
+              }));
     }
   }
 

@@ -62,15 +62,13 @@ final class Readers extends Script {
                 3));
     readers.put("Repository", this::repository);
     readers.put("StoredProcedure", this::procedure);
-    readers.forEach(
-        (name, reader) -> {
-          scene(
-              name,
-              () -> see("job", () -> Jobs.run(context, reader.get(), book -> copy(book, false))));
-          scene(
-              name + " that fails",
-              () -> see("job", () -> Jobs.run(context, reader.get(), book -> copy(book, true))));
-        });
+    readers.forEach((name, reader) -> {
+      scene(
+          name, () -> see("job", () -> Jobs.run(context, reader.get(), book -> copy(book, false))));
+      scene(
+          name + " that fails",
+          () -> see("job", () -> Jobs.run(context, reader.get(), book -> copy(book, true))));
+    });
   }
 
   /** A chunk has two books, so a failure at the fourth undoes the third. */

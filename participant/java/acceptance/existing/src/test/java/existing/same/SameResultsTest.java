@@ -56,13 +56,11 @@ class SameResultsTest {
           .observe((outcome, reason, isGlobal, duration) -> transactions.incrementAndGet());
       Map<String, List<String>> with = play(ours, database, driver);
       assertThat(transactions).hasValueGreaterThan(50);
-      SoftAssertions.assertSoftly(
-          all ->
-              without.forEach(
-                  (scene, seen) ->
-                      all.assertThat(String.join("\n", with.get(scene)))
-                          .as(scene)
-                          .isEqualTo(String.join("\n", seen))));
+      SoftAssertions.assertSoftly(all ->
+          without.forEach((scene, seen) ->
+              all.assertThat(String.join("\n", with.get(scene)))
+                  .as(scene)
+                  .isEqualTo(String.join("\n", seen))));
     }
     // Two runs that fail in the same way would agree too.
     assertThat(without.get("jobs"))
@@ -93,12 +91,11 @@ class SameResultsTest {
   private static Map<String, List<String>> play(
       ApplicationContext context, String database, String driver) {
     Map<String, List<String>> seen = new LinkedHashMap<>();
-    SCENES.forEach(
-        (name, scene) -> {
-          Scenes scenes = new Scenes(context, database);
-          scene.accept(scenes);
-          seen.put(name, scenes.seen);
-        });
+    SCENES.forEach((name, scene) -> {
+      Scenes scenes = new Scenes(context, database);
+      scene.accept(scenes);
+      seen.put(name, scenes.seen);
+    });
     OtherManagers others = new OtherManagers(context, database);
     others.propagations();
     others.locks();

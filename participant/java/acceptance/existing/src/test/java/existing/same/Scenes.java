@@ -42,14 +42,13 @@ final class Scenes extends Script {
           scene(
               name + (outerFails ? " in a method that fails" : " in a method"),
               () ->
-                  method(
-                      status -> {
-                        add(1);
-                        attempt("inner", inner);
-                        see("marked", status::isRollbackOnly);
-                        add(3);
-                        declineIf(outerFails);
-                      }));
+                  method(status -> {
+                    add(1);
+                    attempt("inner", inner);
+                    see("marked", status::isRollbackOnly);
+                    add(3);
+                    declineIf(outerFails);
+                  }));
         }
       }
     }
@@ -83,32 +82,29 @@ final class Scenes extends Script {
     scene(
         "savepoints",
         () ->
-            method(
-                status -> {
-                  add(1);
-                  Object kept = status.createSavepoint();
-                  add(2);
-                  status.releaseSavepoint(kept);
-                  Object undone = status.createSavepoint();
-                  add(3);
-                  attempt("a duplicate", () -> method(inner -> add(1)));
-                  status.rollbackToSavepoint(undone);
-                  add(4);
-                }));
+            method(status -> {
+              add(1);
+              Object kept = status.createSavepoint();
+              add(2);
+              status.releaseSavepoint(kept);
+              Object undone = status.createSavepoint();
+              add(3);
+              attempt("a duplicate", () -> method(inner -> add(1)));
+              status.rollbackToSavepoint(undone);
+              add(4);
+            }));
     scene(
         "a savepoint of the connection",
         () ->
-            method(
-                status ->
-                    jdbc.execute(
-                        (Connection connection) -> {
-                          insert(1);
-                          var savepoint = connection.setSavepoint();
-                          attempt("a duplicate", () -> insert(1));
-                          connection.rollback(savepoint);
-                          insert(2);
-                          return null;
-                        })));
+            method(status ->
+                jdbc.execute((Connection connection) -> {
+                  insert(1);
+                  var savepoint = connection.setSavepoint();
+                  attempt("a duplicate", () -> insert(1));
+                  connection.rollback(savepoint);
+                  insert(2);
+                  return null;
+                })));
   }
 
   void modes() {
@@ -165,41 +161,37 @@ final class Scenes extends Script {
       scene(
           fails ? "listeners of a rollback" : "listeners of a commit",
           () ->
-              method(
-                  status -> {
-                    TransactionSynchronizationManager.registerSynchronization(new Noting());
-                    context.publishEvent(new Library.Event(this::listen));
-                    add(1);
-                    method(Propagation.REQUIRES_NEW, inner -> add(2));
-                    declineIf(fails);
-                  }));
+              method(status -> {
+                TransactionSynchronizationManager.registerSynchronization(new Noting());
+                context.publishEvent(new Library.Event(this::listen));
+                add(1);
+                method(Propagation.REQUIRES_NEW, inner -> add(2));
+                declineIf(fails);
+              }));
     }
     scene(
         "a listener that fails before the commit",
         () ->
-            method(
-                status -> {
-                  add(1);
-                  context.publishEvent(
-                      new Library.Event(
-                          phase -> {
-                            seen.add(phase.name());
-                            declineIf(phase == TransactionPhase.BEFORE_COMMIT);
-                          }));
-                }));
+            method(status -> {
+              add(1);
+              context.publishEvent(
+                  new Library.Event(phase -> {
+                    seen.add(phase.name());
+                    declineIf(phase == TransactionPhase.BEFORE_COMMIT);
+                  }));
+            }));
     scene(
         "a commit that fails",
         () ->
-            method(
-                status -> {
-                  TransactionSynchronizationManager.registerSynchronization(new Noting());
-                  insert(1);
-                  if (hasJpaManager()) {
-                    entities.persist(new Shelf(0));
-                  } else {
-                    insert(0);
-                  }
-                }));
+            method(status -> {
+              TransactionSynchronizationManager.registerSynchronization(new Noting());
+              insert(1);
+              if (hasJpaManager()) {
+                entities.persist(new Shelf(0));
+              } else {
+                insert(0);
+              }
+            }));
   }
 
   private void listen(TransactionPhase phase) {
@@ -244,29 +236,26 @@ final class Scenes extends Script {
     scene(
         "in a listener",
         () ->
-            method(
-                status -> {
-                  Shelf shelf = entities.find(Shelf.class, 0);
-                  context.publishEvent(
-                      new Library.Event(
-                          phase -> {
-                            if (phase == TransactionPhase.AFTER_COMMIT) {
-                              see("after the commit", shelf::bookIds);
-                            }
-                          }));
-                }));
+            method(status -> {
+              Shelf shelf = entities.find(Shelf.class, 0);
+              context.publishEvent(
+                  new Library.Event(phase -> {
+                    if (phase == TransactionPhase.AFTER_COMMIT) {
+                      see("after the commit", shelf::bookIds);
+                    }
+                  }));
+            }));
     for (Propagation propagation : List.of(Propagation.REQUIRES_NEW, Propagation.NOT_SUPPORTED)) {
       scene(
           "of a suspended transaction",
           () ->
-              method(
-                  status -> {
-                    Shelf shelf = entities.find(Shelf.class, 0);
-                    jdbc.update("DELETE FROM book WHERE id = 5");
-                    if (hasJpaManager()) {
-                      method(propagation, inner -> see(propagation.name(), shelf::bookIds));
-                    }
-                  }));
+              method(status -> {
+                Shelf shelf = entities.find(Shelf.class, 0);
+                jdbc.update("DELETE FROM book WHERE id = 5");
+                if (hasJpaManager()) {
+                  method(propagation, inner -> see(propagation.name(), shelf::bookIds));
+                }
+              }));
     }
     scene("in the view", this::inView);
     scene(
@@ -311,20 +300,18 @@ final class Scenes extends Script {
       }
     }
     for (boolean fails : BOTH) {
-      steps.forEach(
-          (name, step) ->
-              scene(
-                  name + (fails ? " that fails" : ""),
-                  () ->
-                      method(
-                          status -> {
-                            if (!name.contains("temporary")) {
-                              add(1);
-                            }
-                            step.run();
-                            add(3);
-                            declineIf(fails);
-                          })));
+      steps.forEach((name, step) ->
+          scene(
+              name + (fails ? " that fails" : ""),
+              () ->
+                  method(status -> {
+                    if (!name.contains("temporary")) {
+                      add(1);
+                    }
+                    step.run();
+                    add(3);
+                    declineIf(fails);
+                  })));
     }
   }
 
@@ -354,13 +341,12 @@ final class Scenes extends Script {
   }
 
   private void beside(Runnable own) {
-    method(
-        status -> {
-          insert(1);
-          own.run();
-          see("committed", this::committed);
-          declineIf(true);
-        });
+    method(status -> {
+      insert(1);
+      own.run();
+      see("committed", this::committed);
+      declineIf(true);
+    });
   }
 
   private Object onConnection() throws SQLException {

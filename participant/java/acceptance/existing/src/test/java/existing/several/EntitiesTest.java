@@ -21,31 +21,29 @@ class EntitiesTest extends InDepot {
   @ParameterizedTest
   @ValueSource(booleans = {false, true})
   void theEntitiesOfOpenInViewAreWrittenByTheirManagersMethod(boolean isReadOnly) {
-    inView(
-        () -> {
-          Crate crate = entities("first").find(Crate.class, 0);
-          method(
-              "second",
-              isReadOnly ? READING : WRITING,
-              () -> {
-                method("first", READING, () -> entities("first").find(Crate.class, 0));
-                method("first", WRITING, () -> crate.n++);
-                assertThat(counts()).isEqualTo("0 0");
-              });
-          method("first", WRITING, () -> crate.n++);
-        });
+    inView(() -> {
+      Crate crate = entities("first").find(Crate.class, 0);
+      method(
+          "second",
+          isReadOnly ? READING : WRITING,
+          () -> {
+            method("first", READING, () -> entities("first").find(Crate.class, 0));
+            method("first", WRITING, () -> crate.n++);
+            assertThat(counts()).isEqualTo("0 0");
+          });
+      method("first", WRITING, () -> crate.n++);
+    });
     assertThat(counts()).isEqualTo("2 0");
   }
 
   @Test
   void anEntityManagerOfOpenInViewIsAGuestAndThenTheRoot() {
-    inView(
-        () -> {
-          method("second", WRITING, () -> count("first"));
-          count("first");
-          inRun(() -> count("first"));
-          count("first");
-        });
+    inView(() -> {
+      method("second", WRITING, () -> count("first"));
+      count("first");
+      inRun(() -> count("first"));
+      count("first");
+    });
     assertThat(counts()).isEqualTo("4 0");
   }
 

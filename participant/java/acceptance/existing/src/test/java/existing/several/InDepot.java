@@ -111,14 +111,13 @@ abstract class InDepot {
   }
 
   void inRun(Runnable body) {
-    assertDoesNotThrow(
-        () ->
-            covenant.run(
-                null,
-                transaction -> {
-                  body.run();
-                  return null;
-                }));
+    assertDoesNotThrow(() ->
+        covenant.run(
+            null,
+            transaction -> {
+              body.run();
+              return null;
+            }));
   }
 
   void inView(Runnable request) {

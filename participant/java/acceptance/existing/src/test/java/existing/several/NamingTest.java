@@ -54,11 +54,10 @@ class NamingTest {
   /** Runs the work in a transaction that fails, and then in one that commits. */
   private static void assertAtomic(PlatformTransactionManager manager, Runnable work) {
     var method = new TransactionTemplate(manager);
-    method.executeWithoutResult(
-        status -> {
-          work.run();
-          status.setRollbackOnly();
-        });
+    method.executeWithoutResult(status -> {
+      work.run();
+      status.setRollbackOnly();
+    });
     method.executeWithoutResult(status -> work.run());
     assertThat(Servers.sql("orders", "SELECT n FROM crate")).containsExactly("1");
     assertThat(Servers.sql("stock", "SELECT n FROM crate")).containsExactly("1");
@@ -87,11 +86,10 @@ class NamingTest {
     bare.withUserConfiguration(ByName.class)
         .withPropertyValues(
             "covenant.beans.orders=one", "covenant.beans.stock=two", "covenant.primary=orders")
-        .run(
-            context ->
-                assertAtomic(
-                    context.getBean(PlatformTransactionManager.class),
-                    context.getBean(Runnable.class)));
+        .run(context ->
+            assertAtomic(
+                context.getBean(PlatformTransactionManager.class),
+                context.getBean(Runnable.class)));
   }
 
   /** Its pools are no beans. */
@@ -126,16 +124,15 @@ class NamingTest {
     named.run(context -> assertThat(context).getFailure().hasStackTraceContaining(cure));
     named
         .withPropertyValues("covenant.outside=router/copy")
-        .run(
-            context -> {
-              Depot.SHARD.set("a");
-              assertAtomic(
-                  context.getBean(DataSourceTransactionManager.class),
-                  () -> {
-                    new JdbcTemplate(context.getBean(DataSource.class)).update(COUNT);
-                    context.getBean("stockJdbcTemplate", JdbcTemplate.class).update(COUNT);
-                  });
-            });
+        .run(context -> {
+          Depot.SHARD.set("a");
+          assertAtomic(
+              context.getBean(DataSourceTransactionManager.class),
+              () -> {
+                new JdbcTemplate(context.getBean(DataSource.class)).update(COUNT);
+                context.getBean("stockJdbcTemplate", JdbcTemplate.class).update(COUNT);
+              });
+        });
   }
 
   /** Neither the pool nor the replica is a bean. */
@@ -159,23 +156,22 @@ class NamingTest {
         .withPropertyValues(
             "covenant.primary=orders",
             "covenant.databases.stock.url=" + Servers.jdbcUrl("STOCK_URL"))
-        .run(
-            context -> {
-              var manager = context.getBean(PlatformTransactionManager.class);
-              var orders = new JdbcTemplate(context.getBean("lazy", DataSource.class));
-              var reading = new TransactionTemplate(manager);
-              reading.setReadOnly(true);
-              String read =
-                  reading.execute(
-                      status -> orders.queryForObject("SELECT current_database()", String.class));
-              assertThat(read).isEqualTo("other");
-              assertAtomic(
-                  manager,
-                  () -> {
-                    orders.update(COUNT);
-                    context.getBean("stockJdbcTemplate", JdbcTemplate.class).update(COUNT);
-                  });
-            });
+        .run(context -> {
+          var manager = context.getBean(PlatformTransactionManager.class);
+          var orders = new JdbcTemplate(context.getBean("lazy", DataSource.class));
+          var reading = new TransactionTemplate(manager);
+          reading.setReadOnly(true);
+          String read =
+              reading.execute(
+                  status -> orders.queryForObject("SELECT current_database()", String.class));
+          assertThat(read).isEqualTo("other");
+          assertAtomic(
+              manager,
+              () -> {
+                orders.update(COUNT);
+                context.getBean("stockJdbcTemplate", JdbcTemplate.class).update(COUNT);
+              });
+        });
   }
 
   /** The starter makes its pools, so its factories use JTA. */
@@ -203,28 +199,24 @@ class NamingTest {
         .withPropertyValues(
             "covenant.databases.orders.url=" + Servers.jdbcUrl("ORDERS_URL"),
             "covenant.databases.stock.url=" + Servers.jdbcUrl("STOCK_URL"))
-        .run(
-            context -> {
-              var reading =
-                  new TransactionTemplate(
-                      context.getBean("first", PlatformTransactionManager.class));
-              reading.setReadOnly(true);
-              var writing =
-                  new TransactionTemplate(
-                      context.getBean("second", PlatformTransactionManager.class));
-              var entities =
-                  SharedEntityManagerCreator.createSharedEntityManager(
-                      context.getBean(EntityManagerFactory.class));
-              Runnable add =
-                  () ->
-                      writing.executeWithoutResult(status -> entities.persist(new Depot.Crate(1)));
-              assertThat(
-                      assertThrows(
-                          DataAccessException.class,
-                          () -> reading.executeWithoutResult(status -> add.run())))
-                  .hasStackTraceContaining("READ ONLY");
-              add.run();
-            });
+        .run(context -> {
+          var reading =
+              new TransactionTemplate(context.getBean("first", PlatformTransactionManager.class));
+          reading.setReadOnly(true);
+          var writing =
+              new TransactionTemplate(context.getBean("second", PlatformTransactionManager.class));
+          var entities =
+              SharedEntityManagerCreator.createSharedEntityManager(
+                  context.getBean(EntityManagerFactory.class));
+          Runnable add =
+              () -> writing.executeWithoutResult(status -> entities.persist(new Depot.Crate(1)));
+          assertThat(
+                  assertThrows(
+                      DataAccessException.class,
+                      () -> reading.executeWithoutResult(status -> add.run())))
+              .hasStackTraceContaining("READ ONLY");
+          add.run();
+        });
     assertThat(Servers.sql("stock", "SELECT id FROM crate")).containsExactly("1");
   }
 }

@@ -152,22 +152,20 @@ class OnJtaTest {
   void inJtaModeAllManagersAndConnectionsShareTheTransaction() {
     application
         .withPropertyValues("covenant.mode=jta")
-        .run(
-            context -> {
-              App app = new App(context);
-              for (boolean commits : new boolean[] {false, true}) {
-                app.method("first")
-                    .executeWithoutResult(
-                        status -> {
-                          app.countOnConnection();
-                          app.count();
-                          if (!commits) {
-                            status.setRollbackOnly();
-                          }
-                        });
-                assertThat(InDepot.counts()).isEqualTo(commits ? "1 1" : "0 0");
-              }
-            });
+        .run(context -> {
+          App app = new App(context);
+          for (boolean commits : new boolean[] {false, true}) {
+            app.method("first")
+                .executeWithoutResult(status -> {
+                  app.countOnConnection();
+                  app.count();
+                  if (!commits) {
+                    status.setRollbackOnly();
+                  }
+                });
+            assertThat(InDepot.counts()).isEqualTo(commits ? "1 1" : "0 0");
+          }
+        });
   }
 
   @ParameterizedTest
@@ -175,61 +173,55 @@ class OnJtaTest {
   void inLocalModeAChangeThatNoSessionCanWriteIsRefusedUnlessItIsSaved(String kind) {
     application
         .withPropertyValues("covenant.mode=local", kind)
-        .run(
-            context -> {
-              App app = new App(context);
-              assertThatThrownBy(() -> app.method("jta").execute(status -> app.count()))
-                  .hasMessageContainingAll("Crate", "covenant.mode=jta");
-              for (Propagation propagation :
-                  List.of(Propagation.REQUIRED, Propagation.REQUIRES_NEW)) {
-                var saving = app.method("second");
-                saving.setPropagationBehavior(propagation.value());
-                app.method("jta")
-                    .executeWithoutResult(
-                        status -> {
-                          Crate crate = app.count();
-                          saving.execute(inner -> app.entities().merge(crate));
-                        });
-              }
-              assertThat(InDepot.counts()).isEqualTo("0 2");
-            });
+        .run(context -> {
+          App app = new App(context);
+          assertThatThrownBy(() -> app.method("jta").execute(status -> app.count()))
+              .hasMessageContainingAll("Crate", "covenant.mode=jta");
+          for (Propagation propagation : List.of(Propagation.REQUIRED, Propagation.REQUIRES_NEW)) {
+            var saving = app.method("second");
+            saving.setPropagationBehavior(propagation.value());
+            app.method("jta")
+                .executeWithoutResult(status -> {
+                  Crate crate = app.count();
+                  saving.execute(inner -> app.entities().merge(crate));
+                });
+          }
+          assertThat(InDepot.counts()).isEqualTo("0 2");
+        });
   }
 
   @Test
   void inLocalModeALoopOverManyEntitiesFlushesOnlyWhenThatMatters() {
     application
         .withPropertyValues("covenant.mode=local")
-        .run(
-            context -> {
-              App app = new App(context);
-              var statistics =
-                  context
-                      .getBean(EntityManagerFactory.class)
-                      .unwrap(SessionFactory.class)
-                      .getStatistics();
-              statistics.setStatisticsEnabled(true);
-              var stock = new JdbcTemplate(context.getBean("two", DataSource.class));
-              IntConsumer add =
-                  id ->
-                      app.method("second")
-                          .executeWithoutResult(status -> app.entities().persist(new Crate(id)));
-              app.method("jta")
-                  .executeWithoutResult(
-                      status -> {
-                        app.count();
-                        IntStream.range(1, 500).forEach(add);
-                        assertThat(statistics.getFlushCount()).isLessThan(101);
-                        assertThat(
-                                stock.queryForObject("SELECT count(*) FROM crate", Integer.class))
-                            .isEqualTo(500);
-                        add.accept(500);
-                        app.method("first").execute(other -> null);
-                        add.accept(501);
-                        app.entities().clear();
-                        IntStream.range(502, 700).forEach(add);
-                      });
-              assertThat(Servers.sql("stock", "SELECT count(*) FROM crate")).containsExactly("700");
-            });
+        .run(context -> {
+          App app = new App(context);
+          var statistics =
+              context
+                  .getBean(EntityManagerFactory.class)
+                  .unwrap(SessionFactory.class)
+                  .getStatistics();
+          statistics.setStatisticsEnabled(true);
+          var stock = new JdbcTemplate(context.getBean("two", DataSource.class));
+          IntConsumer add =
+              id ->
+                  app.method("second")
+                      .executeWithoutResult(status -> app.entities().persist(new Crate(id)));
+          app.method("jta")
+              .executeWithoutResult(status -> {
+                app.count();
+                IntStream.range(1, 500).forEach(add);
+                assertThat(statistics.getFlushCount()).isLessThan(101);
+                assertThat(stock.queryForObject("SELECT count(*) FROM crate", Integer.class))
+                    .isEqualTo(500);
+                add.accept(500);
+                app.method("first").execute(other -> null);
+                add.accept(501);
+                app.entities().clear();
+                IntStream.range(502, 700).forEach(add);
+              });
+          assertThat(Servers.sql("stock", "SELECT count(*) FROM crate")).containsExactly("700");
+        });
   }
 
   @ParameterizedTest
@@ -237,68 +229,58 @@ class OnJtaTest {
   void aNewTransactionDoesNotUseTheViewOfAUserTransaction(String mode) {
     application
         .withPropertyValues("covenant.mode=" + mode)
-        .run(
-            context -> {
-              App app = new App(context);
-              var factory = context.getBean(EntityManagerFactory.class);
-              var apart = app.method("second");
-              apart.setPropagationBehavior(Propagation.REQUIRES_NEW.value());
-              try (EntityManager view = factory.createEntityManager()) {
-                TransactionSynchronizationManager.bindResource(
-                    factory, new EntityManagerHolder(view));
-                context.getBean(UserTransaction.class).begin();
-                app.count();
-                apart.execute(status -> app.entities().find(Crate.class, 0).n += 5);
-                context.getBean(UserTransaction.class).rollback();
-              } finally {
-                TransactionSynchronizationManager.unbindResource(factory);
-              }
-              assertThat(InDepot.counts()).isEqualTo("0 5");
-              assertThat(TransactionSynchronizationManager.getResourceMap()).isEmpty();
-            });
+        .run(context -> {
+          App app = new App(context);
+          var factory = context.getBean(EntityManagerFactory.class);
+          var apart = app.method("second");
+          apart.setPropagationBehavior(Propagation.REQUIRES_NEW.value());
+          try (EntityManager view = factory.createEntityManager()) {
+            TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(view));
+            context.getBean(UserTransaction.class).begin();
+            app.count();
+            apart.execute(status -> app.entities().find(Crate.class, 0).n += 5);
+            context.getBean(UserTransaction.class).rollback();
+          } finally {
+            TransactionSynchronizationManager.unbindResource(factory);
+          }
+          assertThat(InDepot.counts()).isEqualTo("0 5");
+          assertThat(TransactionSynchronizationManager.getResourceMap()).isEmpty();
+        });
   }
 
   @Test
   void entitiesWithOneIdInTwoShardsAreNotOneRow() {
     application
         .withPropertyValues("covenant.mode=local", "routed=true")
-        .run(
-            context -> {
-              App app = new App(context);
-              app.method("jta")
-                  .executeWithoutResult(
-                      status -> {
-                        app.method("second")
-                            .execute(inner -> app.entities().find(Crate.class, 0))
-                            .n++;
-                        Depot.SHARD.set("b");
-                        app.method("second")
-                            .execute(inner -> app.entities().find(Crate.class, 0).n++);
-                      });
-              assertThat(InDepot.counts()).isEqualTo("1 1");
-            });
+        .run(context -> {
+          App app = new App(context);
+          app.method("jta")
+              .executeWithoutResult(status -> {
+                app.method("second").execute(inner -> app.entities().find(Crate.class, 0)).n++;
+                Depot.SHARD.set("b");
+                app.method("second").execute(inner -> app.entities().find(Crate.class, 0).n++);
+              });
+          assertThat(InDepot.counts()).isEqualTo("1 1");
+        });
   }
 
   @Test
   void inLocalModeTheCallerOfAFailedReadOnlyMethodGoesOn() {
     application
         .withPropertyValues("covenant.mode=local")
-        .run(
-            context -> {
-              App app = new App(context);
-              Supplier<Crate> failing =
-                  () -> {
-                    throw new InDepot.Declined();
-                  };
-              app.method("jta")
-                  .executeWithoutResult(
-                      status -> {
-                        assertThrows(
-                            InDepot.Declined.class, () -> app.read(() -> app.read(failing)));
-                        app.count();
-                      });
-              assertThat(InDepot.counts()).isEqualTo("0 1");
-            });
+        .run(context -> {
+          App app = new App(context);
+          Supplier<Crate> failing =
+              () -> {
+                throw new InDepot.Declined();
+              };
+          app.method("jta")
+              .executeWithoutResult(status -> {
+                assertThrows(InDepot.Declined.class, () -> app.read(() -> app.read(failing)));
+                app.count();
+              });
+          assertThat(InDepot.counts()).isEqualTo("0 1");
+        });
   }
 
   @ParameterizedTest
@@ -306,25 +288,22 @@ class OnJtaTest {
   void aTransactionThatEndsByItsDeadlineSaysSo(String mode) {
     application
         .withPropertyValues("covenant.mode=" + mode)
-        .run(
-            context -> {
-              App app = new App(context);
-              var brief = app.method("jta");
-              brief.setTimeout(1);
-              var slow = app.method("first");
-              slow.setName("slow");
-              var orders = new JdbcTemplate(context.getBean("one", DataSource.class));
-              assertThatThrownBy(
-                      () ->
-                          brief.executeWithoutResult(
-                              status ->
-                                  assertThrows(
-                                      RuntimeException.class,
-                                      () ->
-                                          slow.executeWithoutResult(
-                                              inner -> orders.execute("SELECT pg_sleep(30)")))))
-                  .hasMessageContaining("deadline has passed")
-                  .hasMessageNotContaining("REQUIRES_NEW");
-            });
+        .run(context -> {
+          App app = new App(context);
+          var brief = app.method("jta");
+          brief.setTimeout(1);
+          var slow = app.method("first");
+          slow.setName("slow");
+          var orders = new JdbcTemplate(context.getBean("one", DataSource.class));
+          assertThatThrownBy(() ->
+                  brief.executeWithoutResult(status ->
+                      assertThrows(
+                          RuntimeException.class,
+                          () ->
+                              slow.executeWithoutResult(
+                                  inner -> orders.execute("SELECT pg_sleep(30)")))))
+              .hasMessageContaining("deadline has passed")
+              .hasMessageNotContaining("REQUIRES_NEW");
+        });
   }
 }

@@ -90,14 +90,13 @@ class PoolHooksTest {
     List<String> visit(String look, String... tenants) {
       List<String> seen = new ArrayList<>();
       try {
-        outer.executeWithoutResult(
-            status -> {
-              jdbc[0].execute("SELECT 1");
-              for (String tenant : tenants) {
-                TENANT.set(tenant);
-                seen.add(inner.execute(same -> jdbc[1].queryForObject(look, String.class)));
-              }
-            });
+        outer.executeWithoutResult(status -> {
+          jdbc[0].execute("SELECT 1");
+          for (String tenant : tenants) {
+            TENANT.set(tenant);
+            seen.add(inner.execute(same -> jdbc[1].queryForObject(look, String.class)));
+          }
+        });
       } finally {
         TENANT.remove();
       }
@@ -121,18 +120,15 @@ class PoolHooksTest {
                 "covenant.connection-settings=" + rule,
                 "covenant.beans.orders=" + (isMysql ? "plain" : "hooked"),
                 "covenant.beans.stock=" + (isMysql ? "hooked" : "plain"));
-    runner.run(
-        context ->
-            test.accept(
-                new Shop(
-                    new TransactionTemplate(
-                        context.getBean("outer", PlatformTransactionManager.class)),
-                    new TransactionTemplate(
-                        context.getBean("inner", PlatformTransactionManager.class)),
-                    new JdbcTemplate[] {
-                      new JdbcTemplate(context.getBean("plain", DataSource.class)),
-                      new JdbcTemplate(context.getBean("hooked", DataSource.class))
-                    })));
+    runner.run(context ->
+        test.accept(
+            new Shop(
+                new TransactionTemplate(context.getBean("outer", PlatformTransactionManager.class)),
+                new TransactionTemplate(context.getBean("inner", PlatformTransactionManager.class)),
+                new JdbcTemplate[] {
+                  new JdbcTemplate(context.getBean("plain", DataSource.class)),
+                  new JdbcTemplate(context.getBean("hooked", DataSource.class))
+                })));
   }
 
   static class Managers {

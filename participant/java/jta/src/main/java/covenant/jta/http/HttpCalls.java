@@ -66,16 +66,15 @@ public final class HttpCalls {
     receipt.set(head.headers().firstValue(Call.RECEIPT_HEADER).orElse(null));
     ByteArrayOutputStream body = new ByteArrayOutputStream();
     var reader =
-        BodySubscribers.ofByteArrayConsumer(
-            chunk -> {
-              chunk.ifPresent(body::writeBytes);
-              if (body.size() > Call.MAX_BODY_BYTES) {
-                String why =
-                    "a response in a transaction has more than %d bytes; get large data in a call"
-                        + " of its own";
-                throw new IllegalStateException(why.formatted(Call.MAX_BODY_BYTES));
-              }
-            });
+        BodySubscribers.ofByteArrayConsumer(chunk -> {
+          chunk.ifPresent(body::writeBytes);
+          if (body.size() > Call.MAX_BODY_BYTES) {
+            String why =
+                "a response in a transaction has more than %d bytes; get large data in a call"
+                    + " of its own";
+            throw new IllegalStateException(why.formatted(Call.MAX_BODY_BYTES));
+          }
+        });
     return BodySubscribers.mapping(reader, nothing -> body.toByteArray());
   }
 }

@@ -248,10 +248,9 @@ final class EntityCopy {
   private boolean hasAll(Type element, List<Object> old, List<Object> now) {
     return old.size() == now.size()
         && IntStream.range(0, now.size())
-            .allMatch(
-                i ->
-                    isEqual(element, old.get(i), now.get(i))
-                        || old.stream().anyMatch(one -> isEqual(element, one, now.get(i))));
+            .allMatch(i ->
+                isEqual(element, old.get(i), now.get(i))
+                    || old.stream().anyMatch(one -> isEqual(element, one, now.get(i))));
   }
 
   private static Map<Object, Integer> counts(Contents contents) {

@@ -33,11 +33,10 @@ final class LocalGuest extends Guest {
       }
       return;
     }
-    beginOwnSessions(
-        () -> {
-          part.begin();
-          part.prepareSynchronization();
-        });
+    beginOwnSessions(() -> {
+      part.begin();
+      part.prepareSynchronization();
+    });
     if (manager.hasEntities()) {
       SharedCaches.admit(
           transactions, BoundEntities.of(manager.resource()), definition.isReadOnly());

@@ -126,11 +126,10 @@ final class LocalTransactions extends SpringTransactions {
       return (Runnable) () -> Step.RESUME.run(manager, other, sessions);
     }
     Runnable resumeParts =
-        Part.suspend(
-            part ->
-                !part.isBound()
-                    || part.definition.isReadOnly()
-                    || part.manager.source() == manager.source());
+        Part.suspend(part ->
+            !part.isBound()
+                || part.definition.isReadOnly()
+                || part.manager.source() == manager.source());
     List<Part> staying = Part.list();
     Part.setAll(List.of());
     Object transaction = super.doSuspend(method);
