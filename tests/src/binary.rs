@@ -112,10 +112,13 @@ pub fn this_program() -> Result<PathBuf> {
     Ok(path.to_string_lossy().trim_end_matches(" (deleted)").into())
 }
 
-/// The target directory and the directory of the profile. The running program is `TARGET/[TRIPLE/]PROFILE/[deps/]NAME`.
+/// The target directory and the directory of the profile. The running program is somewhere below
+/// `TARGET/[TRIPLE/]PROFILE`, where cargo keeps its lock.
 fn directories() -> Result<(PathBuf, PathBuf)> {
     let program = env::current_exe()?;
-    let mut above = program.ancestors().skip(1).filter(|path| !path.ends_with("deps"));
+    let mut above = program
+        .ancestors()
+        .skip_while(|path| !path.join(".cargo-lock").exists());
     let (profile, parent) = above.next().zip(above.next()).context("no target directory")?;
     // Cargo marks the target directory itself with this file.
     let is_marked = |path: &Path| path.join("CACHEDIR.TAG").exists();

@@ -44,6 +44,9 @@ pub mod transfer;
 pub mod wait;
 pub mod wrong;
 
+// Cargo.toml says why it is a dependency.
+use tracing_subscriber as _;
+
 pub use cluster::{Cluster, Who};
 pub use command::{Cmd, Ran, covenant, program, shell};
 pub use process::Process;

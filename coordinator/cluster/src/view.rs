@@ -40,7 +40,7 @@ impl Seen {
     }
 
     pub(crate) fn silence(&self) -> Duration {
-        let written = Some(self.since).filter(|_| self.has_changed);
+        let written = self.has_changed.then_some(self.since);
         written.max(self.pulsed).unwrap_or(self.since).elapsed()
     }
 }

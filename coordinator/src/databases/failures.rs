@@ -136,7 +136,7 @@ impl Failures {
     /// What fails for some of this database's clients. It says nothing about the others.
     pub(crate) fn of_clients(&self, name: &Name, now: Instant) -> impl Iterator<Item = &str> {
         self.0.get(name).into_iter().flat_map(move |database| {
-            let votes = Some(&database.votes).filter(|_| self.of_database(name, now).is_none());
+            let votes = self.of_database(name, now).is_none().then_some(&database.votes);
             let is_shown =
                 move |one: &&Recent| one.is_within(FREQUENT, now) || one.is_unbroken(database.commits, now);
             let all = votes.into_iter().chain(database.clients.values());

@@ -23,7 +23,7 @@ fn member<'a>(json: &'a str, name: &str) -> Option<&'a str> {
         let (IgnoredAny, value, after) = first(rest)?;
         if key == name {
             // If the text ends here, it was cut, and a number may lack digits.
-            return Some(value).filter(|_| !after.is_empty());
+            return (!after.is_empty()).then_some(value);
         }
         rest = after.trim_start().strip_prefix(',')?;
     }

@@ -126,8 +126,8 @@ pub(crate) fn find_block(bytes: &[u8], mut take: impl FnMut(&[u8])) -> Option<us
 }
 
 fn block_lens(lens: &[u8]) -> impl Iterator<Item = usize> {
-    lens.chunks_exact(LEN_BYTES)
-        .map(|pair| usize::from(u16::from_le_bytes([pair[0], pair[1]])))
+    let (pairs, _) = lens.as_chunks::<LEN_BYTES>();
+    pairs.iter().map(|pair| usize::from(u16::from_le_bytes(*pair)))
 }
 
 /// The range of item numbers that exist. Only the committer writes it.

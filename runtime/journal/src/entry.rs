@@ -96,10 +96,8 @@ fn lengths(bytes: &[u8], count: u16) -> Result<(Vec<u16>, usize), &'static str> 
     if stored_count != count || count == 0 {
         return Err("the entry's header and key differ in the number of records");
     }
-    let lens: Vec<u16> = bytes[FIXED_BYTES..crc_start]
-        .chunks_exact(2)
-        .map(|pair| u16::from_le_bytes([pair[0], pair[1]]))
-        .collect();
+    let (pairs, _) = bytes[FIXED_BYTES..crc_start].as_chunks();
+    let lens: Vec<u16> = pairs.iter().copied().map(u16::from_le_bytes).collect();
     let body_len = u32::from_le_bytes(body_len) as usize;
     let sum: usize = lens.iter().map(|len| usize::from(*len)).sum();
     if sum != body_len || bytes.len() - crc_start - CRC_BYTES != body_len {

@@ -14,7 +14,7 @@ pub(crate) fn block_bytes(space: Space) -> usize {
 
 pub(crate) fn pack(space: Space, block: Vec<u8>) -> Vec<u8> {
     if space != Space::Archive {
-        lz4_flex::compress(&block)
+        lz4_flex::block::compress(&block)
     } else {
         block
     }
@@ -25,5 +25,5 @@ pub(crate) fn unpack(space: Space, stored: Vec<u8>) -> Vec<u8> {
     if space == Space::Archive {
         return stored;
     }
-    lz4_flex::decompress(&stored, MAX_ENTRY_BYTES).unwrap_or_default()
+    lz4_flex::block::decompress(&stored, MAX_ENTRY_BYTES).unwrap_or_default()
 }

@@ -12,8 +12,8 @@ async fn copy_of_dependencies() -> Result<PathBuf> {
     let script = r#"
         mkdir -p "$0/debug"
         # Cargo would take our crates of an earlier run for current, although they come from another commit.
-        rm -rf "$0"/debug/.fingerprint/covenant*
-        rsync -aR --ignore-existing --exclude '*covenant*' .fingerprint build deps/lib* deps/*.d "$0/debug""#;
+        rm -rf "$0"/debug/build/covenant*
+        rsync -a --ignore-existing --exclude '*covenant*' build "$0/debug""#;
     let copying = program("sh -ec").arg(script).arg(&copy);
     copying.dir(binary()?.with_file_name("")).exits(0).await?;
     Ok(copy)

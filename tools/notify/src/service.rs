@@ -88,9 +88,9 @@ impl Service {
 
     async fn maintain_database(&self) {
         let (store, retention) = (&self.shared.store, self.options.retention.as_millis() as u64);
-        for refresh in 0_u64.. {
+        for refresh in (0..PRUNE_EVERY).cycle() {
             let maintained = async {
-                if refresh.is_multiple_of(PRUNE_EVERY) {
+                if refresh == 0 {
                     store.prune(unix_now().saturating_sub(retention)).await?;
                 }
                 self.unfinished.send_replace(store.unfinished().await?);

@@ -35,7 +35,7 @@ impl StdoutSink {
             );
         }
         // End a half line left by a kill or a full disk, or it would corrupt the next event. Stdout is write-only.
-        let mut last = [b'\n'];
+        let mut last = *b"\n";
         if kind.is_file() && kind.len() > 0 {
             let read =
                 File::open("/proc/self/fd/1").and_then(|file| file.read_exact_at(&mut last, kind.len() - 1));

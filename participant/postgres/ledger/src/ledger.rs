@@ -2,6 +2,11 @@
 //!
 //! Reads return only durable data: each ends with a forced commit, which also forces all earlier commits.
 
+#![expect(
+    clippy::result_large_err,
+    reason = "the error type is public, so boxing a variant would break programs"
+)]
+
 use covenant_ledger::{
     Account, AccountName, AuditLink, Backend, Effect, EffectPage, Entry, EntryPage, Error, Figures, Hold,
     HoldPlace, Line, MAX_ACCOUNTS, Movement, Movements, OpenRefusal, OpenSpec, PreparedBranch,

@@ -299,7 +299,7 @@ impl Cluster {
         );
         self.see(&Seen::Damaged { xid, shows: !hidden });
         self.coordinator.disk.records[at] = Record::Quarantined(covenant_rules::Quarantined {
-            xid: Some(xid).filter(|_| !hidden),
+            xid: (!hidden).then_some(xid),
             transaction_id: record.transaction_id().cloned().filter(|_| !hidden),
             bytes: (*b"?").into(),
         });

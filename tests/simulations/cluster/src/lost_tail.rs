@@ -47,7 +47,7 @@ impl Cluster {
         self.see(&Seen::TailLost { noted });
         self.coordinator.disk.forced = end;
         self.take_back(node, 0, true);
-        self.coordinator.lost_tail = Some(forced).filter(|_| noted);
+        self.coordinator.lost_tail = noted.then_some(forced);
         self.after(5_000, Happening::Restart(node));
     }
 

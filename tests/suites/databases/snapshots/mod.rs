@@ -66,7 +66,7 @@ impl Load {
                 // The pace leaves the processors to other tests, also while a server is down.
                 let mut pace = tokio::time::interval(Duration::from_millis(40 + u64::from(account)));
                 pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-                for number in 0.. {
+                for number in 0..u32::MAX {
                     pace.tick().await;
                     let is_done = transfer(&covenant, &format!("t{account}-{number}"), account)
                         .await

@@ -271,6 +271,7 @@ async fn serve_database(url: &str, start: Start) -> Result<(), Failure> {
     }
 }
 
+#[expect(clippy::result_large_err, reason = "it runs once, at the start")]
 async fn open_database(url: &str, start: &Start) -> Result<Opened<PostgresLedger>, StartError> {
     let options = covenant_postgres::Options {
         crash: start.config.crash.clone(),
@@ -282,6 +283,7 @@ async fn open_database(url: &str, start: &Start) -> Result<Opened<PostgresLedger
 }
 
 /// Opens the accounts that are missing, and begins to join.
+#[expect(clippy::result_large_err, reason = "it runs once, at the start")]
 async fn join<L: Served>(
     start: &Start,
     ledger: L,
