@@ -135,24 +135,32 @@ class _Workers:
             # A wait for a queue from before gevent's patches would stop all greenlets.
             self._forget_threads()
         self._unfinished.add(job)
-        self._jobs.put(job)
-        if len(self._threads) < min(len(self._unfinished), MAX_THREADS):
-            thread = threading.Thread(target=self._work, args=(self._jobs,), name="covenant", daemon=True)
-            try:
-                contextvars.Context().run(thread.start)
-            except RuntimeError:
-                self._unfinished.discard(job)
-                raise
-            self._threads.append(thread)
+        try:
+            if process.may_fork_untold():
+                _start_thread(self._do, job)
+                return
+            self._jobs.put(job)
+            if len(self._threads) < min(len(self._unfinished), MAX_THREADS):
+                self._threads.append(_start_thread(self._work, self._jobs))
+        except RuntimeError:
+            self._unfinished.discard(job)
+            raise
 
     def _work(self, jobs: queue.SimpleQueue[Callable[[], None]]) -> None:
         while True:
-            job = jobs.get()
-            # The job's future has its error.
-            with suppress(BaseException):
-                job()
-            self._unfinished.discard(job)
-            del job
+            self._do(jobs.get())
+
+    def _do(self, job: Callable[[], None]) -> None:
+        # The job's future has its error.
+        with suppress(BaseException):
+            job()
+        self._unfinished.discard(job)
+
+
+def _start_thread(work: Callable[[T], None], argument: T) -> threading.Thread:
+    thread = threading.Thread(target=work, args=(argument,), name="covenant", daemon=True)
+    contextvars.Context().run(thread.start)
+    return thread
 
 
 _workers = _Workers()

@@ -201,7 +201,7 @@ class Dialer:
     def _watch_files(self, line: _search.Line, ended: threading.Event, retire: Callable[[], None] | None) -> None:
         assert self._credentials and line.files
         try:
-            while not ended.wait(POLL_S):
+            while not process.idle(ended, POLL_S):
                 files = self._credentials.current
                 # grpcio does not say which of its trusted certificates the channel has met, so all must stay good.
                 for server in line.servers:
@@ -230,7 +230,7 @@ class Dialer:
                 has_no_health.set()
             answered.set()
 
-        while not ended.wait(keep_alive_ms / 4000) and not has_no_health.is_set():
+        while not process.idle(ended, keep_alive_ms / 4000) and not has_no_health.is_set():
             if not is_busy() or not (call := process.begin_call()):
                 continue
             with closing(call):

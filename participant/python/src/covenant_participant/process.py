@@ -82,6 +82,23 @@ def has_gevent() -> bool:
     return bool((monkey := sys.modules.get("gevent.monkey")) and monkey.is_module_patched("threading"))
 
 
+def may_fork_untold() -> bool:
+    """Whether uWSGI may fork this process without telling Python. No idle thread may then wait for a lock, event or queue.
+
+    Since 3.13, Python links waiting threads through their stacks. The child would reuse such a stack, and crash or hang.
+    """
+    worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
+    return worker_id is not None and worker_id() == 0
+
+
+def idle(ended: threading.Event, seconds: float) -> bool:
+    """As `ended.wait`, for a thread that has nothing to do between its rounds."""
+    if may_fork_untold():
+        time.sleep(seconds)
+        return ended.is_set()
+    return ended.wait(seconds)
+
+
 @cache
 def start_grpcio(under_gevent: bool) -> object:
     """Comes before each new channel. The cache keeps the result, which keeps grpcio running.

@@ -120,10 +120,23 @@ print("forked")
 
 def test_the_workers_of_uwsgi_commit_and_exit() -> None:
     program = """
+import sys, threading
+from covenant_client.waiting import in_thread
 from databases.lives import order
+def use_three_threads():
+    together = threading.Barrier(3)
+    for job in [in_thread(together.wait) for _ in range(3)]:
+        job.result()
+use_three_threads()
 order(0)
+assert "wait" not in [frame.f_code.co_name for frame in sys._current_frames().values()]
 def application(request, respond):
     order(int(request["PATH_INFO"][1:]))
+    use_three_threads()
+    # Python has one table of waiting threads. These waits reach all of it, and so any entry left by a thread of the parent.
+    for lock in [threading.Lock() for _ in range(2000)]:
+        with lock:
+            lock.acquire(timeout=1e-5)
     respond("204 No Content", [])
     return []
 """

@@ -61,7 +61,7 @@ class _Watchman:
         pause = threading.Event()
         while True:
             try:
-                pause.wait(SCAN_PERIOD_S)
+                process.idle(pause, SCAN_PERIOD_S)
                 for branch, end in until.copy().items():
                     if time.monotonic() >= end:
                         branch.cut()
