@@ -202,7 +202,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   }
 
   void turnAutoCommitOff() throws SQLException {
-    wasAutoCommit = connection().getAutoCommit();
+    wasAutoCommit |= connection().getAutoCommit();
     connection().setAutoCommit(false);
   }
 

@@ -253,10 +253,22 @@ final class GuardedCall {
     if (name.equals("setSavepoint")
         || (sql != null && (sends || isAdded) && maySetSavepoint(sql))) {
       branch.beforeSavepoint();
+      if (name.equals("setSavepoint") && refusesSavepoints()) {
+        branch.turnAutoCommitOff();
+      }
     } else if (kind == Guard.Kind.BATCH) {
       branch.checkLateMark();
     }
     return guard.guarded(callWithSettings(kind, sql), method.getReturnType(), sql);
+  }
+
+  /** XA START leaves auto-commit on, and in that mode MariaDB's driver 4 refuses savepoints. */
+  private boolean refusesSavepoints() throws SQLException {
+    if (!(branch instanceof MysqlBranch) || !branch.connection().getAutoCommit()) {
+      return false;
+    }
+    DatabaseMetaData driver = branch.connection().getMetaData();
+    return driver.getDriverName().startsWith("MariaDB") && driver.getDriverMajorVersion() >= 4;
   }
 
   private Object callWithSettings(Guard.Kind kind, String sql) throws Throwable {

@@ -42,7 +42,8 @@ final class Shop implements AutoCloseable {
   enum Driver {
     PGJDBC("orders", STOCK),
     MARIADB("stock", STOCK),
-    CONNECTOR_J("stock", STOCK.replace("jdbc:mariadb:", "jdbc:mysql:"));
+    CONNECTOR_J(
+        "stock", STOCK.replace("jdbc:mariadb:", "jdbc:mysql:").replace("&sslMode=disable", ""));
 
     final String database;
     final String stockUrl;
