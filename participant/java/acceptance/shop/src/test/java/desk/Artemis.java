@@ -41,6 +41,8 @@ final class Artemis implements AutoCloseable {
 
   /** The broker's process. It ends with the test, which holds its input. */
   public static void main(String[] arguments) throws Exception {
+    // On Java 25 Netty avoids Unsafe by default, and the broker then cannot read its journal.
+    System.setProperty("io.netty.noUnsafe", "false");
     var settings = new ConfigurationImpl();
     settings.setBrokerInstance(Path.of(arguments[1]).toFile());
     settings.setSecurityEnabled(false).setJournalType(JournalType.NIO).setMaxDiskUsage(-1);
@@ -51,7 +53,9 @@ final class Artemis implements AutoCloseable {
     for (String queue : List.of("questions", "answers")) {
       settings.addQueueConfiguration(QueueConfiguration.of(queue).setRoutingType(ANYCAST));
     }
-    new EmbeddedActiveMQ().setConfiguration(settings).start();
+    if (!new EmbeddedActiveMQ().setConfiguration(settings).start().getActiveMQServer().isActive()) {
+      Runtime.getRuntime().halt(1);
+    }
     System.out.println(READY);
     System.in.readAllBytes();
     Runtime.getRuntime().halt(0);
