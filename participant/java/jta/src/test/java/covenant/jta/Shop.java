@@ -42,8 +42,7 @@ final class Shop implements AutoCloseable {
   enum Driver {
     PGJDBC("orders", STOCK),
     MARIADB("stock", STOCK),
-    CONNECTOR_J(
-        "stock", STOCK.replace("jdbc:mariadb:", "jdbc:mysql:").replace("&sslMode=disable", ""));
+    CONNECTOR_J("stock", STOCK.replace("jdbc:mariadb:", "jdbc:mysql:"));
 
     final String database;
     final String stockUrl;

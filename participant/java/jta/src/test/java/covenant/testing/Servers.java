@@ -61,7 +61,7 @@ public final class Servers {
             url.getPath(),
             login[0],
             login.length > 1 ? "&password=" + login[1] : "",
-            isPostgres ? "" : "&allowPublicKeyRetrieval=true&sslMode=disable");
+            isPostgres ? "" : "&allowPublicKeyRetrieval=true&sslMode=DISABLED");
   }
 
   /** Runs a statement in "orders" or "stock", and returns the first column of its rows. */
