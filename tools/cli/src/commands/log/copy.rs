@@ -56,7 +56,7 @@ pub(crate) struct Args {
     /// Between two URLs: a coordinator's data directory, which becomes the first replica of the new log.
     #[arg(long, value_name = "DIR")]
     via: Option<String>,
-    /// The coordinator's configuration file, for its table [cluster] or [etcd]. Environment variables apply too.
+    /// The coordinator's configuration file, for its table `cluster` or `etcd`. Environment variables apply too.
     #[arg(long, value_name = "FILE", env = "COVENANT_CONFIG")]
     config: Option<PathBuf>,
     /// Where to put temporary copies of the log. Default: the system's temporary directory, or the backup's
