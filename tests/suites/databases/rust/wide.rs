@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use covenant_client::Client;
-use covenant_sql::Covenant;
+use covenant_sql::{Covenant, MAX_TIMEOUT};
 use covenant_tests::databases::{Database, ORDERS, STOCK};
 use covenant_tests::prelude::*;
 
@@ -12,10 +12,15 @@ use super::fails;
 const MOST: usize = 46;
 
 /// Starts a coordinator that has many names for one database. Each name has a branch of its own.
+///
+/// A commit wakes all their agents, which then open some 200 connections. On a busy machine that can take longer than the
+/// default 5 s for votes. These tests count databases, so they must not depend on the time.
 async fn shards(server: &Database, count: usize, directory: &Path) -> Result<(Vec<String>, Client, Server)> {
     let names = Vec::from_iter((0..count).map(|at| format!("shard{at}")));
     let with = |launch: Launch, name| launch.argument(format!("--database={name}={}", server.url()));
     let launch = names.iter().fold(Launch::coordinator(directory)?, with);
+    let votes = MAX_TIMEOUT.as_millis() / 2;
+    let launch = launch.variable("COVENANT_TRANSACTIONS__DEFAULT_DEADLINE_MS", votes);
     let (client, coordinator) = (Client::with_link(launch.link()?), launch.start().await?);
     let joined = format!("joined={count}");
     eventually(async || coordinator.covenant("status").json(0).await?.has(&joined)).await?;
@@ -33,7 +38,7 @@ async fn only_the_databases_that_it_writes_to_count_and_one_too_many_is_refused_
     for name in &names {
         builder = builder.postgres(name, server.postgres_pool()?);
     }
-    let covenant = builder.timeout(WAIT_LIMIT).commit_timeout(WAIT_LIMIT).build()?;
+    let covenant = builder.timeout(MAX_TIMEOUT).commit_timeout(MAX_TIMEOUT).build()?;
     let (read, write) = ("SELECT 1", "INSERT INTO item VALUES (1)");
 
     let tx = covenant.begin();
@@ -71,7 +76,7 @@ async fn in_mysql_reads_do_not_count_before_a_commit() -> Result<()> {
     for name in &names {
         builder = builder.mysql(name, server.mysql_pool()?);
     }
-    let covenant = builder.timeout(WAIT_LIMIT).build()?;
+    let covenant = builder.timeout(MAX_TIMEOUT).build()?;
     let read_all = async || {
         let tx = covenant.begin();
         for name in &names {
