@@ -3,6 +3,22 @@ rule_files: [covenant.yml]
 evaluation_interval: 1m
 
 tests:
+  - name: a site backup that is late across a takeover, until the next one is complete
+    interval: 1m
+    input_series:
+      - { series: 'covenant_site_backup_due_timestamp_seconds{job="covenant", instance="c1"}', values: "120x3 stale" }
+      - { series: 'covenant_site_backup_due_timestamp_seconds{job="covenant", instance="c2"}', values: "_x4 120 900" }
+    alert_rule_test:
+      - { alertname: CovenantBackupLate, eval_time: 2m }
+      - alertname: CovenantBackupLate
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: covenant }
+            exp_annotations:
+              summary: "The site backup of covenant was due 2m 0s ago"
+              runbook: docs/operating/runbook.md#covenantbackuplate
+      - { alertname: CovenantBackupLate, eval_time: 5m }
+
   - name: notifications that do not go out
     interval: 1m
     input_series:

@@ -286,6 +286,13 @@ groups:
           summary: "An admin command has been in effect for an hour and may have been forgotten: {{ $labels.code }}"
           runbook: docs/operating/runbook.md#covenantorderforgotten
 
+      - alert: CovenantBackupLate
+        expr: time() - max by (job) (covenant_site_backup_due_timestamp_seconds) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The site backup of {{ $labels.job }} was due {{ $value | humanizeDuration }} ago"
+          runbook: docs/operating/runbook.md#covenantbackuplate
+
       - alert: CovenantCertificateExpiring
         expr: covenant_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }

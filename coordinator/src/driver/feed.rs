@@ -2,8 +2,8 @@
 //!
 //! A vote with invalid events counts as NO, so no transaction commits without its events (E3).
 
-use covenant_proto::log::v1::ConsumerRecord;
 use covenant_proto::log::v1::consumer_record::Change;
+use covenant_proto::log::v1::{ConsumerRecord, SiteBackupRecord};
 use covenant_proto::v1;
 use covenant_rules::coordinator::{Event, SessionId};
 use covenant_rules::{NoReason, ToCoordinator, Vote};
@@ -35,6 +35,16 @@ impl Driver {
         self.feed
             .change(lsn, ConsumerRecord::default(), &mut self.storage.records);
         self.storage.records.keep(entry);
+        self.storage.journal.wait_durable(lsn)
+    }
+
+    /// Stores the newest site backup. The future completes when that is durable.
+    pub(crate) fn note_site_backup(
+        &mut self,
+        record: SiteBackupRecord,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let lsn = self.reserve_lsn();
+        self.feed.note_site_backup(record, &mut self.storage.records);
         self.storage.journal.wait_durable(lsn)
     }
 

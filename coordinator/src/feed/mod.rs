@@ -16,7 +16,7 @@ use covenant_journal::{FeedUpdate, Force, HeadRef, Journal, Records};
 use covenant_losses::{LossRecord, Losses};
 pub(crate) use covenant_proto::log::v1::CommitEvents;
 use covenant_proto::log::v1::consumer_record::Change;
-use covenant_proto::log::v1::{ConsumerRecord, CoordinatorRecordKind as Kind};
+use covenant_proto::log::v1::{ConsumerRecord, CoordinatorRecordKind as Kind, SiteBackupRecord};
 use covenant_proto::v1;
 pub(crate) use covenant_proto::v1::{Consumer as ConsumerView, Event};
 use covenant_rules::{Lsn, Millis, Outcome, Record, UnixMillis};
@@ -60,6 +60,8 @@ pub(crate) struct Feed {
     pub(crate) health: Health,
     /// They are stored in CONSUMER records, which an older version reads without harm.
     pub(crate) losses: Losses,
+    /// The newest site backup that was reported. It is stored in the same way.
+    pub(crate) site_backup: Option<SiteBackupRecord>,
 }
 
 impl Feed {
@@ -78,6 +80,7 @@ impl Feed {
             subscribers: Subscribers::default(),
             health: Health::new(Instant::now()),
             losses: Losses::default(),
+            site_backup: None,
         }
     }
 
@@ -102,6 +105,10 @@ impl Feed {
         }
         self.durable_consumers.apply(record);
         self.losses.apply(LossRecord::decode(payload)?);
+        let backup = SiteBackupRecord::decode(payload)?;
+        if backup.reported_unix_ms > 0 {
+            self.site_backup = Some(backup);
+        }
         Ok(())
     }
 
@@ -166,6 +173,12 @@ impl Feed {
         self.changed_at = lsn;
     }
 
+    pub(crate) fn note_site_backup(&mut self, record: SiteBackupRecord, records: &mut Records) {
+        self.journal.use_feed();
+        push(records, &record);
+        self.site_backup = Some(record);
+    }
+
     pub(crate) fn durable(&mut self, lsn: Lsn) {
         let before = self.store.end();
         while let Some((_, record)) = self.appended.pop_front_if(|(at, _)| *at <= lsn) {
@@ -179,12 +192,13 @@ impl Feed {
         }
     }
 
-    /// Adds the consumers and losses to a checkpoint's records, and returns the events that so far are only in the log.
+    /// Adds all that CONSUMER records store to a checkpoint, and returns the events that so far are only in the log.
     pub(crate) fn checkpoint(&mut self, records: &mut Records) -> FeedUpdate {
         for record in self.durable_consumers.records() {
             push(records, &record);
         }
         self.losses.records().for_each(|record| push(records, record));
+        self.site_backup.iter().for_each(|record| push(records, record));
         self.store.checkpoint()
     }
 

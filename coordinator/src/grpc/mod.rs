@@ -41,6 +41,7 @@ use covenant_proto::v1::operator_service_server::OperatorServiceServer;
 use covenant_proto::v1::participant_service_server::ParticipantServiceServer;
 use covenant_proto::v1::resource_service_server::ResourceServiceServer;
 use covenant_proto::v1::saga_service_server::SagaServiceServer;
+use covenant_proto::v1::site_backup_service_server::SiteBackupServiceServer;
 use covenant_proto::v1::snapshot_service_server::SnapshotServiceServer;
 use covenant_proto::v1::stamp_service_server::StampServiceServer;
 use covenant_proto::v1::standby_service_server::StandbyServiceServer;
@@ -149,6 +150,7 @@ pub(crate) async fn serve(
         .add_service(DatabaseServiceServer::new(DatabaseApi(handle.clone())))
         .add_service(FailureServiceServer::new(DatabaseApi(handle.clone())))
         .add_service(ResourceServiceServer::new(DatabaseApi(handle.clone())))
+        .add_service(SiteBackupServiceServer::new(DatabaseApi(handle.clone())))
         .add_service(SnapshotServiceServer::new(snapshots))
         .add_service(SagaServiceServer::new(sagas.clone()))
         .add_service(StepKeyServiceServer::new(sagas.clone()))

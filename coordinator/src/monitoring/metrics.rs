@@ -156,6 +156,7 @@ fn measure(mut report: Report, phase: Phase, driver: &mut Driver) -> Report {
     transactions(&mut report, driver, &needs);
     participants(&mut report, driver, &views);
     databases(&mut report, driver);
+    site_backup(&mut report, driver);
     driver.measure_waits(&mut report);
     feed(&mut report, driver);
     sagas(&mut report, &driver.sagas.machine);
@@ -297,6 +298,20 @@ fn databases(report: &mut Report, driver: &Driver) {
         help,
         driver.databases.agents.sweep_aborts,
     );
+}
+
+fn site_backup(report: &mut Report, driver: &Driver) {
+    let Some(last) = driver.feed.site_backup else {
+        return;
+    };
+    let at = last.reported_unix_ms as f64 / 1_000.0;
+    let help = "When the last site backup was complete, in Unix time; absent if there was none.";
+    report.gauge("covenant_site_backup_timestamp_seconds", help, at);
+    if last.next_within_ms > 0 {
+        let help = "When the next site backup is due, in Unix time; absent if none is expected.";
+        let due = at + last.next_within_ms as f64 / 1_000.0;
+        report.gauge("covenant_site_backup_due_timestamp_seconds", help, due);
+    }
 }
 
 fn feed(report: &mut Report, driver: &Driver) {

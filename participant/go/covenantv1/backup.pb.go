@@ -11,6 +11,7 @@ package covenantv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -106,16 +107,105 @@ func (x *BackupResponse) GetData() []byte {
 	return nil
 }
 
+// A site backup that is complete.
+type ReportSiteBackupRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The next one is due after this time; 0: none is expected. Absent: as in the last report, or 36 hours in the first.
+	NextWithin    *durationpb.Duration `protobuf:"bytes,1,opt,name=next_within,json=nextWithin,proto3" json:"next_within,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportSiteBackupRequest) Reset() {
+	*x = ReportSiteBackupRequest{}
+	mi := &file_covenant_v1_backup_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportSiteBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportSiteBackupRequest) ProtoMessage() {}
+
+func (x *ReportSiteBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_backup_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportSiteBackupRequest.ProtoReflect.Descriptor instead.
+func (*ReportSiteBackupRequest) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_backup_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ReportSiteBackupRequest) GetNextWithin() *durationpb.Duration {
+	if x != nil {
+		return x.NextWithin
+	}
+	return nil
+}
+
+// The report is durable.
+type ReportSiteBackupResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportSiteBackupResponse) Reset() {
+	*x = ReportSiteBackupResponse{}
+	mi := &file_covenant_v1_backup_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportSiteBackupResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportSiteBackupResponse) ProtoMessage() {}
+
+func (x *ReportSiteBackupResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_backup_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportSiteBackupResponse.ProtoReflect.Descriptor instead.
+func (*ReportSiteBackupResponse) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_backup_proto_rawDescGZIP(), []int{3}
+}
+
 var File_covenant_v1_backup_proto protoreflect.FileDescriptor
 
 const file_covenant_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x18covenant/v1/backup.proto\x12\vcovenant.v1\"\x0f\n" +
+	"\x18covenant/v1/backup.proto\x12\vcovenant.v1\x1a\x1egoogle/protobuf/duration.proto\"\x0f\n" +
 	"\rBackupRequest\"$\n" +
 	"\x0eBackupResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data2T\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"U\n" +
+	"\x17ReportSiteBackupRequest\x12:\n" +
+	"\vnext_within\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"nextWithin\"\x1a\n" +
+	"\x18ReportSiteBackupResponse2T\n" +
 	"\rBackupService\x12C\n" +
-	"\x06Backup\x12\x1a.covenant.v1.BackupRequest\x1a\x1b.covenant.v1.BackupResponse0\x01BN\n" +
+	"\x06Backup\x12\x1a.covenant.v1.BackupRequest\x1a\x1b.covenant.v1.BackupResponse0\x012t\n" +
+	"\x11SiteBackupService\x12_\n" +
+	"\x10ReportSiteBackup\x12$.covenant.v1.ReportSiteBackupRequest\x1a%.covenant.v1.ReportSiteBackupResponseBN\n" +
 	"\vcovenant.v1B\x06BackupZ7covenant.example/covenant.git/participant/go/covenantv1b\x06proto3"
 
 var (
@@ -130,19 +220,25 @@ func file_covenant_v1_backup_proto_rawDescGZIP() []byte {
 	return file_covenant_v1_backup_proto_rawDescData
 }
 
-var file_covenant_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_covenant_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_covenant_v1_backup_proto_goTypes = []any{
-	(*BackupRequest)(nil),  // 0: covenant.v1.BackupRequest
-	(*BackupResponse)(nil), // 1: covenant.v1.BackupResponse
+	(*BackupRequest)(nil),            // 0: covenant.v1.BackupRequest
+	(*BackupResponse)(nil),           // 1: covenant.v1.BackupResponse
+	(*ReportSiteBackupRequest)(nil),  // 2: covenant.v1.ReportSiteBackupRequest
+	(*ReportSiteBackupResponse)(nil), // 3: covenant.v1.ReportSiteBackupResponse
+	(*durationpb.Duration)(nil),      // 4: google.protobuf.Duration
 }
 var file_covenant_v1_backup_proto_depIdxs = []int32{
-	0, // 0: covenant.v1.BackupService.Backup:input_type -> covenant.v1.BackupRequest
-	1, // 1: covenant.v1.BackupService.Backup:output_type -> covenant.v1.BackupResponse
-	1, // [1:2] is the sub-list for method output_type
-	0, // [0:1] is the sub-list for method input_type
-	0, // [0:0] is the sub-list for extension type_name
-	0, // [0:0] is the sub-list for extension extendee
-	0, // [0:0] is the sub-list for field type_name
+	4, // 0: covenant.v1.ReportSiteBackupRequest.next_within:type_name -> google.protobuf.Duration
+	0, // 1: covenant.v1.BackupService.Backup:input_type -> covenant.v1.BackupRequest
+	2, // 2: covenant.v1.SiteBackupService.ReportSiteBackup:input_type -> covenant.v1.ReportSiteBackupRequest
+	1, // 3: covenant.v1.BackupService.Backup:output_type -> covenant.v1.BackupResponse
+	3, // 4: covenant.v1.SiteBackupService.ReportSiteBackup:output_type -> covenant.v1.ReportSiteBackupResponse
+	3, // [3:5] is the sub-list for method output_type
+	1, // [1:3] is the sub-list for method input_type
+	1, // [1:1] is the sub-list for extension type_name
+	1, // [1:1] is the sub-list for extension extendee
+	0, // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_covenant_v1_backup_proto_init() }
@@ -156,9 +252,9 @@ func file_covenant_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_covenant_v1_backup_proto_rawDesc), len(file_covenant_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   4,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_covenant_v1_backup_proto_goTypes,
 		DependencyIndexes: file_covenant_v1_backup_proto_depIdxs,

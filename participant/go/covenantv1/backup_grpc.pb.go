@@ -134,3 +134,111 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 	},
 	Metadata: "covenant/v1/backup.proto",
 }
+
+const (
+	SiteBackupService_ReportSiteBackup_FullMethodName = "/covenant.v1.SiteBackupService/ReportSiteBackup"
+)
+
+// SiteBackupServiceClient is the client API for SiteBackupService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Served by a coordinator, which cannot see by itself whether a site backup has reached its disk.
+type SiteBackupServiceClient interface {
+	// Stores that a site backup is complete now, for the metrics that say when the next one is due. A repeat does no harm.
+	ReportSiteBackup(ctx context.Context, in *ReportSiteBackupRequest, opts ...grpc.CallOption) (*ReportSiteBackupResponse, error)
+}
+
+type siteBackupServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewSiteBackupServiceClient(cc grpc.ClientConnInterface) SiteBackupServiceClient {
+	return &siteBackupServiceClient{cc}
+}
+
+func (c *siteBackupServiceClient) ReportSiteBackup(ctx context.Context, in *ReportSiteBackupRequest, opts ...grpc.CallOption) (*ReportSiteBackupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReportSiteBackupResponse)
+	err := c.cc.Invoke(ctx, SiteBackupService_ReportSiteBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// SiteBackupServiceServer is the server API for SiteBackupService service.
+// All implementations must embed UnimplementedSiteBackupServiceServer
+// for forward compatibility.
+//
+// Served by a coordinator, which cannot see by itself whether a site backup has reached its disk.
+type SiteBackupServiceServer interface {
+	// Stores that a site backup is complete now, for the metrics that say when the next one is due. A repeat does no harm.
+	ReportSiteBackup(context.Context, *ReportSiteBackupRequest) (*ReportSiteBackupResponse, error)
+	mustEmbedUnimplementedSiteBackupServiceServer()
+}
+
+// UnimplementedSiteBackupServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedSiteBackupServiceServer struct{}
+
+func (UnimplementedSiteBackupServiceServer) ReportSiteBackup(context.Context, *ReportSiteBackupRequest) (*ReportSiteBackupResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportSiteBackup not implemented")
+}
+func (UnimplementedSiteBackupServiceServer) mustEmbedUnimplementedSiteBackupServiceServer() {}
+func (UnimplementedSiteBackupServiceServer) testEmbeddedByValue()                           {}
+
+// UnsafeSiteBackupServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to SiteBackupServiceServer will
+// result in compilation errors.
+type UnsafeSiteBackupServiceServer interface {
+	mustEmbedUnimplementedSiteBackupServiceServer()
+}
+
+func RegisterSiteBackupServiceServer(s grpc.ServiceRegistrar, srv SiteBackupServiceServer) {
+	// If the following call panics, it indicates UnimplementedSiteBackupServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&SiteBackupService_ServiceDesc, srv)
+}
+
+func _SiteBackupService_ReportSiteBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportSiteBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SiteBackupServiceServer).ReportSiteBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SiteBackupService_ReportSiteBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SiteBackupServiceServer).ReportSiteBackup(ctx, req.(*ReportSiteBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// SiteBackupService_ServiceDesc is the grpc.ServiceDesc for SiteBackupService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var SiteBackupService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "covenant.v1.SiteBackupService",
+	HandlerType: (*SiteBackupServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "ReportSiteBackup",
+			Handler:    _SiteBackupService_ReportSiteBackup_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "covenant/v1/backup.proto",
+}

@@ -106,6 +106,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ("/covenant.v1.LogService/AcceptLog", ORDER),
     ("/covenant.v1.LogService/ExplainProofs", JOIN),
     ("/covenant.v1.BackupService/Backup", ORDER),
+    ("/covenant.v1.SiteBackupService/ReportSiteBackup", ORDER),
     ("/covenant.v1.ParticipantAdminService/ListBranches", VIEW),
     ("/covenant.v1.ParticipantAdminService/ResolveBranch", ORDER),
     ("/covenant.v1.ParticipantAdminService/ForgetBranch", ORDER),

@@ -1,9 +1,12 @@
-//! The calls of SnapshotService: the hold during which a reader opens its snapshots of several databases.
+//! The calls around a snapshot of several databases: the hold during which it is opened, and the report of a backup.
 
 use std::time::Duration;
 
+use covenant_proto::v1::site_backup_service_client::SiteBackupServiceClient;
 use covenant_proto::v1::snapshot_service_client::SnapshotServiceClient;
-use covenant_proto::v1::{HoldCommitsRequest, HoldCommitsResponse, ReleaseCommitsRequest};
+use covenant_proto::v1::{
+    HoldCommitsRequest, HoldCommitsResponse, ReleaseCommitsRequest, ReportSiteBackupRequest,
+};
 
 use super::Operators;
 use crate::Error;
@@ -30,6 +33,21 @@ impl Operators {
             let hold_id = hold_id.to_owned();
             let request = bounded(ReleaseCommitsRequest { hold_id }, until);
             async move { SnapshotServiceClient::new(channel).release_commits(request).await }
+        };
+        self.link.ask(timeout, call).await.map(drop)
+    }
+
+    /// Says that a site backup is complete. With a coordinator before 0.1.6, the error is [`Error::WrongServer`].
+    pub async fn report_site_backup(
+        &self,
+        request: ReportSiteBackupRequest,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let call = |channel, until| async move {
+            let request = bounded(request, until);
+            SiteBackupServiceClient::new(channel)
+                .report_site_backup(request)
+                .await
         };
         self.link.ask(timeout, call).await.map(drop)
     }

@@ -10,4 +10,5 @@ pub(super) mod local_agents;
 pub(super) mod lock_service;
 pub(super) mod loss_service;
 mod resource_service;
+mod site_backup_service;
 pub(super) mod snapshot_service;

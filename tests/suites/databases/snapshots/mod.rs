@@ -5,6 +5,7 @@ mod load;
 mod query;
 mod site_objects;
 mod site_refusals;
+mod site_reports;
 mod sites;
 
 use std::os::unix::fs::PermissionsExt;

@@ -1,10 +1,14 @@
 //! `covenant backup`: writes the data of a coordinator or a ledger to one file, or that of a whole site to a directory.
 
 use std::path::PathBuf;
+use std::time::Duration;
+
+use covenant_client::{Error, Operators};
+use covenant_proto::v1::ReportSiteBackupRequest;
 
 use super::backup_file::{NewFile, Summary};
 use super::database::FileArgs;
-use crate::args::EndpointArgs;
+use crate::args::{EndpointArgs, READ_TIMEOUT};
 use crate::exit::{Exit, Failure};
 use crate::holds::HoldArgs;
 use crate::output::{Output, say};
@@ -60,6 +64,9 @@ pub(crate) struct Args {
     /// With --site: dump nothing, and mark a point for the databases' own point-in-time recovery. The default of --max-hold is then 4s.
     #[arg(long, requires = "site")]
     no_dumps: bool,
+    /// With --site: the alert CovenantBackupLate fires unless another site backup follows within this time; "off" ends that. Default: as at the last backup, or 36h.
+    #[arg(long, value_name = "DURATION", env = "COVENANT_NEXT_WITHIN", value_parser = duration_or_off)]
+    next_within: Option<Duration>,
     /// With --site: the address of a database; repeat it for each. Default: the variable COVENANT_DATABASES, with white space between them.
     #[arg(long = "database", value_name = "NAME=URL", requires = "site")]
     databases: Vec<String>,
@@ -77,13 +84,15 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             args.hold.holder(&args.endpoint, "backup --site")?,
             args.file.databases(&args.databases)?,
         );
-        return super::site::back_up(
+        let exit = super::site::back_up(
             &args.to,
             (&holder, &args.endpoint.endpoint),
             (&databases, !args.no_dumps),
             args.output,
         )
-        .await;
+        .await?;
+        report(&holder.operators, args.next_within).await;
+        return Ok(exit);
     }
     let file = NewFile::create(&args.to)?;
     let backup = match (&args.data_dir, &args.ledger) {
@@ -100,4 +109,24 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     };
     file.publish()?;
     Summary::of(&args.to, &backup).show(args.output)
+}
+
+/// The backup is complete by now, so a failure here is only a warning.
+async fn report(operators: &Operators, next_within: Option<Duration>) {
+    let next_within = next_within.and_then(|time| time.try_into().ok());
+    let reported = operators.report_site_backup(ReportSiteBackupRequest { next_within }, READ_TIMEOUT);
+    match reported.await {
+        // An older coordinator has no metric for it.
+        Ok(()) | Err(Error::WrongServer { .. }) => {}
+        Err(error) => say(&format!(
+            "warning: the backup is complete, but the coordinator has not stored that, so CovenantBackupLate may fire: {error}"
+        )),
+    }
+}
+
+fn duration_or_off(text: &str) -> Result<Duration, String> {
+    match text {
+        "off" => Ok(Duration::ZERO),
+        _ => crate::parse::duration(text),
+    }
 }

@@ -15,6 +15,7 @@ const OPTIONS: &[&str] = &[
     "LEDGER",
     "LOG",
     "LOG_FORMAT",
+    "NEXT_WITHIN",
     "TOKEN",
     "TOKEN_FILE",
 ];
