@@ -1,11 +1,12 @@
 //! Starts server processes: binds sockets, prints the ready line, and maps start-up errors to exit codes.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
 use covenant_fault::CrashPlan;
+use rustix::io::Errno;
 use serde::Serialize;
 use tokio::net::TcpListener;
 
@@ -59,9 +60,21 @@ pub(crate) async fn bind_metrics(listen: Option<SocketAddr>) -> Result<Option<Tc
     }
 }
 
+/// `[::]` stands for every address of the machine, also if its kernel has no IPv6.
+pub(crate) async fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
+    match TcpListener::bind(address).await {
+        Err(error)
+            if address.ip().is_unspecified() && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) =>
+        {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
+        }
+        bound => bound,
+    }
+}
+
 /// Binds a listening address. `flag` is the option to name in error messages.
 pub(crate) async fn bind(flag: &str, listen: SocketAddr) -> Result<TcpListener, Failure> {
-    TcpListener::bind(listen).await.map_err(|error| {
+    listen_on(listen).await.map_err(|error| {
         let other = format!("give another {flag}");
         let (exit, way) = match error.kind() {
             io::ErrorKind::AddrInUse => (

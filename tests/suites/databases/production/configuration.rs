@@ -199,6 +199,46 @@ async fn the_check_names_each_fault() -> Result<()> {
 }
 
 #[tokio::test]
+async fn the_check_warns_of_dump_programs_only_if_they_are_too_old() -> Result<()> {
+    let (directory, _shop) = configured().await?;
+    let check = || {
+        let check = with_file(&directory, "config check");
+        check.env("PG_BINDIR", "old").env("MYSQL_BINDIR", "old").json(0)
+    };
+    assert_eq!(check().await?.column("checks", "result")?, ["ok"; 5]);
+    let install = "mkdir old; cd old
+        echo '#!/bin/sh\necho mysqldump from 10.6.1-MariaDB' >mysqldump
+        echo '#!/bin/sh\necho pg_dump \\(PostgreSQL\\) 12.1' >pg_dump
+        chmod +x *";
+    shell(install).dir(&directory).exits(0).await?;
+    let found = check().await?;
+    let warnings = found
+        .list("checks")?
+        .iter()
+        .filter(|one| one["result"] == "warning");
+    let warnings: String = warnings.map(|one| one.text("detail")).collect::<Result<_>>()?;
+    contains(
+        &warnings,
+        &[
+            "a site backup would fail",
+            "is that of PostgreSQL 12.1",
+            "is that of MariaDB 10.6.1",
+        ],
+    )
+}
+
+#[tokio::test]
+async fn the_address_for_all_interfaces_works_also_if_the_kernel_has_no_ipv6() -> Result<()> {
+    let directory = scratch()?;
+    let without_ipv6 =
+        program("strace -D -o /dev/null -e trace=socket -e inject=socket:error=EAFNOSUPPORT:when=1");
+    // The check opens its port as the server does, but only for a moment. It exits with 1 because TLS is off.
+    let check = without_ipv6.arg(binary()?).words("config check --listen [::]:0");
+    let found = check.dir(&directory).json(1).await?;
+    found.row("checks", "subject=addresses")?.has("result=ok")
+}
+
+#[tokio::test]
 async fn commands_that_ignored_the_variables_still_do() -> Result<()> {
     let restore = covenant("restore --from none --dry-run").env("COVENANT_CONFIG", "");
     ensure!(!restore.exits(2).await?.stderr.contains("--config"));

@@ -1,6 +1,7 @@
 //! `covenant config check` tries everything that a coordinator needs, and changes nothing.
 
-use std::net::{SocketAddr, TcpListener};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use covenant_cluster::{About, Probe, REPLICA_ROLE};
 use covenant_coordinator::{Config, Error};
@@ -9,18 +10,19 @@ use covenant_kit::secrets;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use crate::commands::{first_start, serve};
+use crate::commands::{first_start, serve, site};
 use crate::exit::{Exit, Failure};
 use crate::init::{Init, lacks_store};
 use crate::output::{Output, Table, say};
-use crate::servers::cluster_failure;
+use crate::servers::{cluster_failure, listen_on};
 use crate::settings::{Address, ConfigArgs, Settings, refused};
 
 /// Try the databases, the shared log, the certificates and the disk that `covenant serve` would use.
 #[derive(clap::Args)]
 #[command(after_help = "\
 Run it on the coordinator's machine, with the flags and variables of `covenant serve`. It changes nothing, so the
-coordinator may be running. It checks the files with the permissions of the user who runs it.
+coordinator may be running. It checks the files with the permissions of the user who runs it. It also warns if the
+machine has dump programs that are too old for a database.
 
 Exit codes:
   0   the coordinator can start and work; there may be warnings
@@ -49,15 +51,13 @@ type Checked = Result<(String, Vec<String>), Failure>;
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let settings = args.config.load()?;
     crate::logging::filter(&settings.process.log_level)?;
-    let each = settings.process.databases.iter();
-    let each = each.map(async |(name, address)| (format!("database {name}"), database(name, address).await));
-    let (disk, store, databases) = tokio::join!(disk(&settings), store(&settings), join_all(each));
+    let (disk, store, databases) = tokio::join!(disk(&settings), store(&settings), databases(&settings));
     let services = settings.process.http_services().map(|path| {
         let read = crate::http_services::read(Some(path));
         read.map(|_| (format!("{} can be used", path.display()), Vec::new()))
     });
     let own = [
-        ("addresses", Some(addresses(&settings))),
+        ("addresses", Some(addresses(&settings).await)),
         ("certificates", Some(certificates(&settings.config))),
         ("disk", Some(disk)),
         (
@@ -104,14 +104,14 @@ fn findings((subject, checked): (String, Checked)) -> Vec<Finding> {
 }
 
 /// The ports are not tried, because a running coordinator has them.
-fn addresses(Settings { config, process, .. }: &Settings) -> Checked {
+async fn addresses(Settings { config, process, .. }: &Settings) -> Checked {
     let (metrics, page) = (
         config.metrics_address().map_err(refused)?,
         process.page.listen().map_err(refused)?,
     );
     let all = Vec::from_iter([Some(config.listen), metrics, page].into_iter().flatten());
     for (at, address) in all.iter().enumerate() {
-        TcpListener::bind(SocketAddr::new(address.ip(), 0)).map_err(|why| {
+        listen_on(SocketAddr::new(address.ip(), 0)).await.map_err(|why| {
             refused(format!(
                 "cannot listen on {address}: {why}; give an address of this machine"
             ))
@@ -220,6 +220,21 @@ async fn store(settings: &Settings) -> Option<Checked> {
     }
 }
 
+async fn databases(settings: &Settings) -> Vec<(String, Checked)> {
+    let each = settings.process.databases.iter();
+    let each = each.map(async |(name, address)| (format!("database {name}"), database(name, address).await));
+    let mut all = join_all(each).await;
+    // Hundreds of databases may be on one server, and each search starts programs.
+    let mut dump_warnings = BTreeMap::new();
+    for (seen, warnings) in all.iter_mut().filter_map(|(_, checked)| checked.as_mut().ok()) {
+        let warning = dump_warnings.entry(seen.clone());
+        warnings.extend(warning.or_insert_with(|| site::dump_warning(seen)).clone());
+        *seen += " is ready";
+    }
+    all
+}
+
+/// Returns the server with its version, and the warnings.
 async fn database(name: &str, address: &Address) -> Checked {
     let checked = address
         .open(name)?
@@ -237,7 +252,7 @@ async fn database(name: &str, address: &Address) -> Checked {
         Vec::from_iter(problems.map(|one| format!("{}: {}. Fix: {}", one.what, one.why, one.fix)))
     };
     match &texts(true)[..] {
-        [] => Ok((format!("{} is ready", checked.server), texts(false))),
+        [] => Ok((checked.server.clone(), texts(false))),
         errors => Err(refused(errors.join(" Also: "))),
     }
 }

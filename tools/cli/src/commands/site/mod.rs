@@ -17,4 +17,5 @@ mod target;
 
 pub(super) use backup::back_up;
 pub(super) use manifest::NAME as MANIFEST;
+pub(super) use programs::dump_warning;
 pub(super) use restore::{SiteArgs, restore};

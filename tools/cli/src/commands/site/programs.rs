@@ -78,9 +78,15 @@ pub(super) struct Program {
     pub(super) version: String,
 }
 
-impl Program {
-    /// Finds the oldest one that is not older than `version`. A newer one may write what the server does not understand.
-    pub(super) fn find(job: Job, product: &str, version: &str) -> Result<Self, Failure> {
+/// The names of a program, its package, and the variable that may name its directory.
+struct Wanted {
+    names: &'static [&'static str],
+    package: &'static str,
+    variable: &'static str,
+}
+
+impl Wanted {
+    fn of(job: Job, product: &str) -> Self {
         let (names, package, variable): (&[&str], _, _) = match (product, job) {
             (POSTGRES, Job::Dump) => (&["pg_dump"], "postgresql-client", "PG_BINDIR"),
             (POSTGRES, Job::Load) => (&["pg_restore"], "postgresql-client", "PG_BINDIR"),
@@ -89,11 +95,41 @@ impl Program {
             (_, Job::Dump) => (&["mysqldump"], "mysql-client", "MYSQL_BINDIR"),
             (_, Job::Load) => (&["mysql"], "mysql-client", "MYSQL_BINDIR"),
         };
-        let paths = directories(variable)
+        Self {
+            names,
+            package,
+            variable,
+        }
+    }
+
+    fn installed(&self) -> impl Iterator<Item = Program> {
+        let paths = directories(self.variable)
             .into_iter()
-            .flat_map(|directory| names.iter().map(move |name| directory.join(name)));
+            .flat_map(|directory| self.names.iter().map(move |name| directory.join(name)));
+        paths.filter(|path| path.is_file()).filter_map(Program::at)
+    }
+}
+
+/// Why the dump programs of this machine cannot back up a server, such as `MariaDB 12.3.4`. A machine that has none for
+/// that kind of server is not the one that takes the backups, so it gets no warning.
+pub(crate) fn dump_warning(server: &str) -> Option<String> {
+    let (product, version) = server.split_once(' ')?;
+    let why = Program::find(Job::Dump, product, version).err()?.message;
+    Wanted::of(Job::Dump, product).installed().next()?;
+    Some(format!("a site backup would fail on this machine: {why}"))
+}
+
+impl Program {
+    /// Finds the oldest one that is not older than `version`. A newer one may write what the server does not understand.
+    pub(super) fn find(job: Job, product: &str, version: &str) -> Result<Self, Failure> {
+        let wanted = Wanted::of(job, product);
+        let Wanted {
+            names,
+            package,
+            variable,
+        } = wanted;
         let (needed, mut others) = (release(product, version), Vec::new());
-        for found in paths.filter(|path| path.is_file()).filter_map(Self::at) {
+        for found in wanted.installed() {
             if found.product == product && found.release() == needed {
                 return Ok(found);
             }

@@ -118,7 +118,8 @@ impl<'a> Target<'a> {
         if let Some(found) = reader.any_content().await.map_err(failed)? {
             let why = format!(
                 "the database has {found:?}, and a restore never overwrites; give the URL of a new, empty database, or \
-                 --loaded {name} if it was loaded from this backup"
+                 --loaded {name} if it was loaded from this backup. A coordinator creates tables in its databases, so \
+                 start none on them before the restore"
             );
             return Err(unsuitable(name, &why));
         }
