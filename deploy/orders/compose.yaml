@@ -4,7 +4,7 @@ name: covenant-orders
 
 services:
   postgres:
-    image: postgres:18
+    image: docker.io/library/postgres:18
     command: [postgres, -c, max_prepared_transactions=100]
     environment: { POSTGRES_PASSWORD: postgres }
     volumes:
@@ -15,7 +15,7 @@ services:
     healthcheck: { test: [CMD, pg_isready, --host=127.0.0.1], interval: 2s, start_period: 60s }
 
   mariadb:
-    image: mariadb:11.8
+    image: docker.io/library/mariadb:11.8
     environment: { MARIADB_RANDOM_ROOT_PASSWORD: "yes" }
     volumes:
       - { type: volume, source: mariadb, target: /var/lib/mysql }
