@@ -20,10 +20,23 @@ image:
 #     url: mysql://shop@mariadb/stock?ssl-ca=/databases/stock/ca.crt
 databases: {}
 
-# Runs several coordinators, on three etcd members of their own. `etcd.url` implies it, and starts no etcd.
+# Puts the log into this PostgreSQL database, and runs several coordinators without volumes and without etcd.
+log:
+  # As postgres://USER@HOST/DATABASE.
+  url: ""
+  # An existing Secret with the password. It is mounted at /log, so the URL can name a certificate in it.
+  secret: ""
+  key: password
+  # Gives the coordinators volumes all the same. Their replicas of the log then outlive their pods.
+  keepVolumes: false
+
+# Runs several coordinators, on three etcd members of their own. `log.url` and `etcd.url` imply it, and start no etcd.
 highAvailability: false
 # The number of coordinators with high availability.
 replicas: 3
+# With high availability, a new pod is not ready before this time, so an upgrade or a drain does not make it the owner
+# while DNS still gives its old address. Keep it above the time for which your cluster caches names, usually 30 s.
+readyAfterSeconds: 35
 
 etcd:
   # An existing etcd, as etcd://HOST:PORT,HOST:PORT/PREFIX. It must compact its history by itself.
@@ -35,6 +48,9 @@ etcd:
   user: covenant
   # For the chart's etcd: the log's prefix. A restored log needs a new one.
   prefix: covenant
+  # For the chart's etcd: its own `image.tag`. By default Helm keeps the one that runs, until something else restarts
+  # etcd. Set it if a tool only renders the chart, or each new version restarts etcd.
+  tag: ""
   storage: { size: 4Gi, className: "" }
   resources: { requests: { cpu: 100m, memory: 512Mi } }
 
@@ -62,10 +78,14 @@ alerts:
   labels: {}
 
 backup:
-  # An existing PersistentVolumeClaim for site backups. Naming one turns them on.
+  # An existing PersistentVolumeClaim for site backups. Naming one turns them on. Use one that is ReadWriteMany and
+  # outlives a zone: a restore mounts it together with a coordinator's volume.
   claim: ""
   schedule: "0 2 * * *"
   timeZone: Etc/UTC
+  # An alert fires if no backup follows the last one within this time. The default is 36h if the schedule names every
+  # day, and otherwise 32d. "off" holds from the next backup on.
+  nextWithin: ""
   # How many are kept. Older ones are deleted only after a backup has succeeded.
   keep: 7
   # Other logins for the dumps, in the form of `databases`.
@@ -73,7 +93,8 @@ backup:
   resources: { requests: { cpu: 100m, memory: 256Mi } }
 
 # Stops the coordinators and the backups. The first pod then only waits for `kubectl exec`, with the log in /data/log
-# and the backups in /backups.
+# and the backups in /backups. At other times, Helm refuses to change the log's place. Under a tool that only renders the
+# chart, such as Argo CD, the coordinators refuse to start instead.
 maintenance: false
 
 # More keys of the configuration file, such as { retention: { retention_ms: 86400000 } }. Put "off" in quotes.

@@ -8,6 +8,8 @@ use crate::api::{Api, CHART};
 
 const LEAST: &str = "--set image.repository=example/covenant --set databases.orders.secret=orders";
 
+const LOG: &str = "--set log.url=postgres://covenant@db/log,log.secret=log";
+
 const OPTIONS: &str =
     "--set page.enabled=true,alerts.enabled=true,alerts.labels.release=ours,backup.claim=backups";
 
@@ -25,7 +27,7 @@ async fn is_accepted(api: &Api, flags: &str) -> Result<String> {
     let templates = objects.list("items")?.iter().filter_map(|one| {
         let template = one.at("spec.template").or(one.at("spec.jobTemplate.spec.template")).ok()?;
         let mut spec = template["spec"].clone();
-        if one["kind"] == "StatefulSet" {
+        if one.at("spec.volumeClaimTemplates").is_ok() {
             spec["volumes"].as_array_mut()?.push(json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}}));
         }
         Some(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": one["metadata"]["name"]}, "spec": spec}))
@@ -64,6 +66,11 @@ async fn the_api_server_accepts_each_variant_and_helm_refuses_wrong_values() -> 
             "Secret/",
         ),
         (
+            format!("{LOG} --set highAvailability=true {OPTIONS} {placed}"),
+            "StatefulSet/covenant ",
+            "etcd",
+        ),
+        (
             own_issuer.to_owned(),
             "Certificate/covenant-coordinator",
             "Issuer",
@@ -97,7 +104,51 @@ async fn the_api_server_accepts_each_variant_and_helm_refuses_wrong_values() -> 
             .await?
             .says(&[says])?;
     }
-    refuses_wrong_values(&api).await
+    refuses_wrong_values(&api).await?;
+    renders(&api).await
+}
+
+async fn renders(api: &Api) -> Result<()> {
+    for (flags, expected) in [
+        ("--set backup.claim=b", r#"NEXT_WITHIN, value: "36h""#),
+        (
+            "--set backup.claim=b,backup.schedule='0 2 * * 0'",
+            r#"NEXT_WITHIN, value: "32d""#,
+        ),
+        (
+            "--set backup.claim=b,backup.nextWithin=off",
+            r#"NEXT_WITHIN, value: "off""#,
+        ),
+        (
+            "--set highAvailability=true,etcd.tag=old",
+            r#""example/covenant:old-tools""#,
+        ),
+    ] {
+        let rendered = api
+            .run(&format!("helm template covenant {CHART} {LEAST} {flags}"))
+            .await?;
+        rendered.prints(&[expected])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_images_have_full_names_and_the_etcd_that_the_chart_expects() -> Result<()> {
+    let read = |name: &str| std::fs::read_to_string(repository().join("deploy").join(name));
+    let files = read("Containerfile")? + &read("orders/compose.yaml")?;
+    let named = files
+        .lines()
+        .filter_map(|line| line.strip_prefix("FROM ").or(line.trim().strip_prefix("image: ")));
+    for image in named.filter(|image| !image.starts_with("covenant:")) {
+        let is_full = image.split_once('/').is_some_and(|(host, _)| host.contains('.'));
+        ensure!(is_full, "Podman cannot resolve {image}");
+    }
+    let version = files
+        .split("/etcd:")
+        .nth(1)
+        .and_then(|rest| rest.split(' ').next());
+    let expected = format!("\"etcd {}\"", version.context("no etcd")?);
+    contains(&read("helm/covenant/templates/_etcd.tpl")?, &[&expected])
 }
 
 async fn refuses_wrong_values(api: &Api) -> Result<()> {
@@ -128,6 +179,18 @@ async fn refuses_wrong_values(api: &Api) -> Result<()> {
             format!("{LEAST} --set etcd.url=etcd://e1/a,etcd.prefix=b"),
             "end of etcd.url",
         ),
+        (
+            format!("{LEAST} {LOG},etcd.url=etcd://e1/a"),
+            "either log.url or etcd.url",
+        ),
+        (
+            format!("{LEAST} {LOG},log.url=postgres://a:b@db/log"),
+            "has a password",
+        ),
+        (format!("{LEAST} {LOG},log.url=mysql://db/log"), "log/url"),
+        (format!("{LEAST} {LOG},log.url="), "needs log.url"),
+        (format!("{LEAST} {LOG},log.secret="), "in log.secret"),
+        (format!("{LEAST} {LOG},config.cluster.url=a"), "sets the key url"),
         (
             format!("{LEAST} --set backup.databases.other.secret=a"),
             "databases does not",

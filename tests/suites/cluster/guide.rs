@@ -1,4 +1,4 @@
-//! The commands of docs/operating/standbys.md, and the bench on etcd.
+//! The failover of docs/operating/etcd.md, and the bench on etcd.
 
 use covenant_tests::prelude::*;
 
@@ -18,8 +18,8 @@ async fn one_script_starts_three_of_each_and_the_guide_survives_the_owner() -> R
         .env("PATH", &path)
         .env("ADDRESS", &address)
         .spawn()?;
-    let guide = std::fs::read_to_string(repository().join("docs/operating/standbys.md"))?
-        .replace("127.0.0.1", &address);
+    let guide =
+        std::fs::read_to_string(repository().join("docs/operating/etcd.md"))?.replace("127.0.0.1", &address);
     let blocks = markdown::blocks(&guide, "sh");
     let commands = blocks.first().context("no commands")?;
     contains(commands, &[&script.first_line(Duration::from_secs(120)).await?])?;

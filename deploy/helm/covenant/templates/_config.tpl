@@ -11,12 +11,17 @@
 {{- end -}}
 {{- end }}
 
+{{/* Takes (list URL WHOSE). */}}
+{{- define "covenant.refusePassword" -}}
+{{- if regexMatch "://[^/@]*:[^@]*@|[?&]password=" (first . | default "") -}}
+{{- fail (printf "the url of %s has a password; keep that in its Secret" (last .)) -}}
+{{- end -}}
+{{- end }}
+
 {{/* Takes a value `databases`. */}}
 {{- define "covenant.databases" -}}
 {{- range $name, $one := . -}}
-{{- if regexMatch "://[^/@]*:[^@]*@|[?&]password=" ($one.url | default "") -}}
-{{- fail (printf "the url of the database %s has a password; keep that in its Secret" $name) -}}
-{{- end -}}
+{{- include "covenant.refusePassword" (list $one.url (print "the database " $name)) -}}
 {{- $file := printf "/databases/%s/%s" $name ($one.key | default (ternary "password" "url" (hasKey $one "url"))) -}}
 {{- $table := ternary (dict "url" $one.url "password_file" $file) (dict "url_file" $file) (hasKey $one "url") -}}
 {{ include "covenant.toml" (list "databases." (dict $name $table)) }}
@@ -39,7 +44,10 @@ whether a log may be created.
 */}}
 {{- define "covenant.config" -}}
 {{- $_ := required "name at least one database in `databases`" (keys .Values.databases | first) -}}
-{{- range $key := concat (keys .Values.config) (keys (.Values.config.etcd | default dict)) -}}
+{{- /* `cluster` is another name of the table `etcd`, and a file may have only one of them. */ -}}
+{{- $more := omit (deepCopy .Values.config) "cluster" -}}
+{{- with .Values.config.cluster }}{{ $_ = mergeOverwrite $more (dict "etcd" (deepCopy .)) }}{{ end -}}
+{{- range $key := concat (keys $more) (keys ($more.etcd | default dict)) -}}
 {{- if contains "." $key }}{{ fail (printf "write the key %s of `config` as nested values, without a dot" $key) }}{{ end -}}
 {{- if has $key (list "name" "data_dir" "init" "listen" "metrics_listen" "databases" "url" "create" "advertise") -}}
 {{- fail (printf "the chart sets the key %s itself; remove it from `config`" $key) -}}
@@ -47,12 +55,18 @@ whether a log may be created.
 {{- end -}}
 {{- if and .Values.etcd.url (ne .Values.etcd.prefix "covenant") }}{{ fail "put the prefix at the end of etcd.url, and not into etcd.prefix" }}{{ end -}}
 {{- $config := dict "name" "{host}" "data_dir" "/data/log" "init" "once" "tls_dir" "/tls" "log_format" "json" -}}
-{{- $_ = merge $config (dict "listen" "0.0.0.0:7400" "metrics_listen" "0.0.0.0:7401") -}}
+{{- $_ = merge $config (dict "listen" "[::]:7400" "metrics_listen" "[::]:7401") -}}
 {{- if .Values.tls.certManager }}{{ $_ = set $config "access_file" "/etc/covenant/access" }}{{ end -}}
 {{- $log := include "covenant.log" . -}}
+{{- if and (.Values.log).secret (not .Values.log.url) }}{{ fail "log.secret needs log.url, as postgres://USER@HOST/DATABASE" }}{{ end -}}
 {{- if ne $log "volume" -}}
 {{- $etcd := dict "url" $log "advertise" (printf "https://{host}.%s:7400" (include "covenant.domain" .)) "compact" false -}}
-{{- if not .Values.etcd.url -}}
+{{- if (.Values.log).url -}}
+{{- if .Values.etcd.url }}{{ fail "set either log.url or etcd.url" }}{{ end -}}
+{{- include "covenant.refusePassword" (list $log "the log") -}}
+{{- $_ = required "name the Secret with the log's password in log.secret" .Values.log.secret -}}
+{{- $_ = set $etcd "password_file" (print "/log/" (.Values.log.key | default "password")) -}}
+{{- else if not .Values.etcd.url -}}
 {{- $_ = merge $etcd (dict "tls_dir" "/tls" "quota_bytes" 2147483648) -}}
 {{- else -}}
 {{- if .Values.etcd.tlsSecret }}{{ $_ = set $etcd "tls_dir" "/etcd/tls" }}{{ end -}}
@@ -60,6 +74,6 @@ whether a log may be created.
 {{- end -}}
 {{- $_ = set $config "etcd" $etcd -}}
 {{- end -}}
-{{ include "covenant.toml" (list "" (mergeOverwrite $config (deepCopy .Values.config))) -}}
+{{ include "covenant.toml" (list "" (mergeOverwrite $config $more)) -}}
 {{ include "covenant.databases" .Values.databases -}}
 {{- end }}

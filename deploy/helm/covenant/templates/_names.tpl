@@ -17,9 +17,11 @@
 {{ include "covenant.name" . }}-members.{{ .Release.Namespace }}.svc
 {{- end }}
 
-{{/* Where the log is: "volume", or its URL on etcd. */}}
+{{/* Where the log is: "volume", or its URL. After --reuse-values, the values of newer charts are absent, such as `log`. */}}
 {{- define "covenant.log" -}}
-{{- if .Values.etcd.url -}}
+{{- if (.Values.log).url -}}
+{{ .Values.log.url }}
+{{- else if .Values.etcd.url -}}
 {{ .Values.etcd.url }}
 {{- else if .Values.highAvailability -}}
 etcd://
@@ -28,6 +30,16 @@ etcd://
 {{- else -}}
 volume
 {{- end -}}
+{{- end }}
+
+{{/* Not empty if the chart runs etcd. */}}
+{{- define "covenant.hasEtcd" -}}
+{{ if and .Values.highAvailability (not .Values.etcd.url) (not (.Values.log).url) }}true{{ end }}
+{{- end }}
+
+{{/* Not empty if the coordinators have volumes. */}}
+{{- define "covenant.hasVolumes" -}}
+{{ if or (not (.Values.log).url) .Values.log.keepVolumes }}true{{ end }}
 {{- end }}
 
 {{- define "covenant.replicas" -}}

@@ -28,9 +28,9 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
-{{/* What all containers have in common. Takes (list $ SUFFIX_OF_THE_TAG). */}}
+{{/* What all containers have in common. Takes (list $ IMAGE). */}}
 {{- define "covenant.container" -}}
-image: {{ include "covenant.image" . | quote }}
+image: {{ last . | quote }}
 imagePullPolicy: {{ (first .).Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
@@ -90,13 +90,17 @@ Nothing is mounted with subPath, so that renewed certificates and changed passwo
     {{- end }}
 {{- end }}
 
-{{/* Takes (list $ SUFFIX COMPONENT). */}}
+{{/*
+Takes (list $ SUFFIX COMPONENT). A pod that is not ready may always be evicted if it has a volume. Without one, it may
+have the only copy of decisions that the log's database has lost, so it stays while the others are not ready either.
+*/}}
 {{- define "covenant.budget" -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {{- include "covenant.metadata" . | nindent 2 }}
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: {{ if include "covenant.hasVolumes" (first .) }}AlwaysAllow{{ else }}IfHealthyBudget{{ end }}
   selector:
     matchLabels: {{- include "covenant.selector" . | nindent 6 }}
 {{- end }}

@@ -1,6 +1,7 @@
 {{- if .Values.backup.claim -}}
 {{- $files := include "covenant.files" (list . "operator" (include "covenant.backupDatabases" . | fromJson)) | fromYamlArray -}}
 {{- $files = concat $files (include "covenant.backupFiles" . | fromYamlArray) -}}
+{{- $isDaily := regexMatch "^ *(@(hourly|daily|midnight)|[^ ]+ +[^ ]+( +[*?]){3}) *$" .Values.backup.schedule -}}
 apiVersion: batch/v1
 kind: CronJob
 metadata: {{- include "covenant.metadata" (list . "-backup" "backup") | nindent 2 }}
@@ -21,7 +22,7 @@ spec:
           restartPolicy: Never
           containers:
             - name: backup
-              {{- include "covenant.container" (list . "-tools") | nindent 14 }}
+              {{- include "covenant.container" (list . (include "covenant.image" (list . "-tools"))) | nindent 14 }}
               command:
                 - bash
                 - -euc
@@ -31,6 +32,7 @@ spec:
               env:
                 - { name: NAME, value: {{ include "covenant.name" . }} }
                 - { name: KEEP, value: {{ int .Values.backup.keep | quote }} }
+                - { name: COVENANT_NEXT_WITHIN, value: {{ .Values.backup.nextWithin | default (ternary "36h" "32d" $isDaily) | quote }} }
                 - { name: COVENANT_CONFIG, value: /etc/covenant/backup.toml }
                 - { name: COVENANT_ENDPOINT, value: {{ include "covenant.endpoint" . | quote }} }
                 - { name: COVENANT_TLS_DIR, value: /tls }

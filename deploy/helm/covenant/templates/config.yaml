@@ -1,8 +1,8 @@
-{{- /* A coordinator would refuse to start on the other kind of log. It is kinder to refuse the upgrade. */ -}}
+{{- /* A coordinator would refuse to start on another log. It is kinder to refuse the upgrade. Hosts and logins may change. */ -}}
 {{- $log := include "covenant.log" . -}}
 {{- with (lookup "v1" "ConfigMap" .Release.Namespace (include "covenant.name" .)).data -}}
-{{- $place := regexReplaceAll "^etcd://[^/]*" .log "etcd://" -}}
-{{- if and (ne $place (regexReplaceAll "^etcd://[^/]*" $log "etcd://")) (ne .maintenance "true") (not $.Values.maintenance) -}}
+{{- $ignored := "(ql)?://[^/]*|[?].*" -}}
+{{- if and (ne (regexReplaceAll $ignored .log "") (regexReplaceAll $ignored $log "")) (ne .maintenance "true") (not $.Values.maintenance) -}}
 {{- fail (printf "the log would change from %s to %s; set maintenance=true, and move it as docs/operating/kubernetes.md says" .log $log) -}}
 {{- end -}}
 {{- end -}}

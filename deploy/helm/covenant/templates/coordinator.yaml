@@ -5,7 +5,20 @@
 {{- $files = append $files (dict "path" (print "/etcd/" $name) "volume" $volume) -}}
 {{- end -}}
 {{- end -}}
+{{- with (.Values.log).secret -}}
+{{- $files = append $files (dict "path" "/log" "volume" (include "covenant.secretVolume" (list "log-login" .) | fromYaml)) -}}
+{{- end -}}
 {{- if .Values.maintenance }}{{ $files = concat $files (include "covenant.backupFiles" . | fromYamlArray) }}{{ end -}}
+{{- $annotations := dict "checksum/config" (include "covenant.config" . | sha256sum) -}}
+{{- $hasVolumes := ne (include "covenant.hasVolumes" .) "" -}}
+{{- if not $hasVolumes }}{{ $_ := set $annotations "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "data" }}{{ end -}}
+{{- /* Kubernetes would refuse this change too, but only after Helm has changed the other objects. */ -}}
+{{- with (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "covenant.name" .)).spec -}}
+{{- if eq (empty .volumeClaimTemplates) $hasVolumes -}}
+{{- fail "the coordinators would gain or lose their volumes; follow \"Move the log\" in docs/operating/kubernetes.md" -}}
+{{- end -}}
+{{- end -}}
+{{- $readyAfter := ternary 0 (dig "readyAfterSeconds" 35 .Values.AsMap) (eq (include "covenant.log" .) "volume") -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "covenant.metadata" (list . "" "coordinator") | nindent 2 }}
@@ -19,14 +32,14 @@ spec:
   template:
     metadata:
       labels: {{- include "covenant.selector" (list . "coordinator") | nindent 8 }}
-      annotations: {{ merge (dict "checksum/config" (include "covenant.config" . | sha256sum)) .Values.podAnnotations | toJson }}
+      annotations: {{ merge $annotations .Values.podAnnotations | toJson }}
     spec:
       {{- include "covenant.pod" (list . "coordinator") | nindent 6 }}
       # A coordinator exits at most 5 s after its drain.
       terminationGracePeriodSeconds: {{ add 10 (div (add 999 (dig "sessions" "drain_ms" 10000 .Values.config)) 1000) }}
       containers:
         - name: covenant
-          {{- include "covenant.container" (list . (ternary "-tools" "" .Values.maintenance)) | nindent 10 }}
+          {{- include "covenant.container" (list . (include "covenant.image" (list . (ternary "-tools" "" .Values.maintenance)))) | nindent 10 }}
           {{- if .Values.maintenance }}
           # This pod is replaced last, when the others are ready, and they may need its log for that. So it serves meanwhile.
           command: [bash, -c, "until grep -qx false /etc/covenant/maintenance; do sleep 1; done; exec covenant serve"]
@@ -34,7 +47,14 @@ spec:
           args: [serve]
           startupProbe: { httpGet: { scheme: HTTPS, port: metrics, path: /livez }, periodSeconds: 2, failureThreshold: 60 }
           livenessProbe: { httpGet: { scheme: HTTPS, port: metrics, path: /livez }, timeoutSeconds: 5 }
-          readinessProbe: { httpGet: { scheme: HTTPS, port: metrics, path: /readyz }, timeoutSeconds: 5, periodSeconds: 5 }
+          readinessProbe:
+            httpGet: { scheme: HTTPS, port: metrics, path: /readyz }
+            timeoutSeconds: 5
+            periodSeconds: 5
+            {{- with int $readyAfter }}
+            # An upgrade of parallel pods and a drain both ignore minReadySeconds.
+            initialDelaySeconds: {{ . }}
+            {{- end }}
           {{- end }}
           env:
             - { name: COVENANT_CONFIG, value: /etc/covenant/covenant.toml }
@@ -54,6 +74,10 @@ spec:
         {{- range .Values.volumes }}
         - {{ toJson . }}
         {{- end }}
+  {{- if $hasVolumes }}
   volumeClaimTemplates: {{- include "covenant.claim" .Values.storage | nindent 4 }}
+  {{- else }}
+        - { name: data, emptyDir: {} }
+  {{- end }}
 ---
 {{ include "covenant.budget" (list . "" "coordinator") }}

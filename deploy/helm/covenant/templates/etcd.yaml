@@ -1,7 +1,24 @@
-{{- if and .Values.highAvailability (not .Values.etcd.url) -}}
+{{- if include "covenant.hasEtcd" . -}}
+{{- $name := print (include "covenant.name" .) "-etcd" -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- $image := include "covenant.etcdImage" (list . $running) -}}
+{{- $checksum := include "covenant.etcdChecksum" . -}}
+{{- /* Kubernetes begins an upgrade by stopping the last pod, also if another one is down. */ -}}
+{{- if and (eq (dig "status" "readyReplicas" 0 $running | int) 2) (not .Values.maintenance) -}}
+{{- $isSame := eq (dig "metadata" "annotations" "checksum/pod" "" $running) $checksum -}}
+{{- if not (and $isSame (eq (first $running.spec.template.spec.containers).image $image)) -}}
+{{- range dig "status" "conditions" list (lookup "v1" "Pod" .Release.Namespace (print $name "-2")) -}}
+{{- if and (eq .type "Ready") (eq .status "True") -}}
+{{- fail (printf "this change restarts %s, and one of its members is down, so it would lose its majority; bring that member back first, or stop the coordinators with maintenance=true" $name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {{- include "covenant.metadata" (list . "-etcd" "etcd") | nindent 2 }}
+metadata:
+  {{- include "covenant.metadata" (list . "-etcd" "etcd") | nindent 2 }}
+  annotations: { checksum/pod: {{ quote $checksum }} }
 spec:
   serviceName: {{ include "covenant.name" . }}-members
   replicas: 3
@@ -9,36 +26,7 @@ spec:
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "covenant.selector" (list . "etcd") | nindent 6 }}
-  template:
-    metadata:
-      labels: {{- include "covenant.selector" (list . "etcd") | nindent 8 }}
-      annotations: {{ toJson .Values.podAnnotations }}
-    spec:
-      {{- include "covenant.pod" (list . "etcd") | nindent 6 }}
-      containers:
-        - name: etcd
-          {{- include "covenant.container" (list . "-tools") | nindent 10 }}
-          command:
-            - bash
-            - -c
-            - |
-              {{- .Files.Get "files/etcd" | trim | nindent 14 }}
-          env:
-            - { name: MEMBER, value: {{ include "covenant.name" . }}-etcd }
-            - { name: DOMAIN, value: {{ include "covenant.domain" . }} }
-            - { name: ALLOWED_HOST, value: {{ include "covenant.host" . }} }
-          ports:
-            - { name: client, containerPort: 2379 }
-            - { name: peer, containerPort: 2380 }
-            - { name: health, containerPort: 2381 }
-          # /health needs a majority, and a restart would not bring one back.
-          startupProbe: { tcpSocket: { port: peer }, periodSeconds: 2, failureThreshold: 60 }
-          livenessProbe: { tcpSocket: { port: peer }, timeoutSeconds: 5 }
-          readinessProbe: { httpGet: { port: health, path: /health }, timeoutSeconds: 5, periodSeconds: 5 }
-          resources: {{ toJson .Values.etcd.resources }}
-          volumeMounts: [{ name: data, mountPath: /data }, { name: tls, mountPath: /tls, readOnly: true }]
-      volumes:
-        - {{ include "covenant.secretVolume" (list "tls" (include "covenant.secret" (list . "coordinator"))) }}
+  template: {{- include "covenant.etcdPod" (list . $image) | nindent 4 }}
   volumeClaimTemplates: {{- include "covenant.claim" .Values.etcd.storage | nindent 4 }}
 ---
 {{ include "covenant.budget" (list . "-etcd" "etcd") }}

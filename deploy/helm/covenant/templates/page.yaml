@@ -16,8 +16,8 @@ spec:
       {{- include "covenant.pod" (list . "page") | nindent 6 }}
       containers:
         - name: page
-          {{- include "covenant.container" (list . "") | nindent 10 }}
-          args: [page, "--listen=0.0.0.0:7480", --log-format=json]
+          {{- include "covenant.container" (list . (include "covenant.image" (list . ""))) | nindent 10 }}
+          args: [page, "--listen=[::]:7480", --log-format=json]
           env:
             - { name: COVENANT_ENDPOINT, value: {{ include "covenant.endpoint" . | quote }} }
             - { name: COVENANT_TLS_DIR, value: /tls }

@@ -15,4 +15,10 @@ spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector: {{- omit (include "covenant.selector" (list . "none") | fromYaml) "app.kubernetes.io/component" | toYaml | nindent 4 }}
-  ports: [{ name: api, port: 7400, appProtocol: tls }]
+  ports:
+    - { name: api, port: 7400, appProtocol: tls }
+    {{- if include "covenant.hasEtcd" . }}
+    # A service mesh must know the ports that it carries.
+    - { name: etcd-client, port: 2379, appProtocol: tls }
+    - { name: etcd-peer, port: 2380, appProtocol: tls }
+    {{- end }}
