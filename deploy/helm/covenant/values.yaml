@@ -83,8 +83,8 @@ backup:
   claim: ""
   schedule: "0 2 * * *"
   timeZone: Etc/UTC
-  # An alert fires if no backup follows the last one within this time. The default is 36h if the schedule names every
-  # day, and otherwise 32d. "off" holds from the next backup on.
+  # An alert fires if no backup follows the last one within this time. The default is 36h for a daily schedule, 8d for
+  # one by weekdays, and otherwise 32d. "off" holds from the next backup on.
   nextWithin: ""
   # How many are kept. Older ones are deleted only after a backup has succeeded.
   keep: 7
@@ -92,9 +92,10 @@ backup:
   databases: {}
   resources: { requests: { cpu: 100m, memory: 256Mi } }
 
-# Stops the coordinators and the backups. The first pod then only waits for `kubectl exec`, with the log in /data/log
-# and the backups in /backups. At other times, Helm refuses to change the log's place. Under a tool that only renders the
-# chart, such as Argo CD, the coordinators refuse to start instead.
+# Stops the coordinators and the backups. The first pod then only waits for `kubectl exec`, with its volume in /data
+# and the backups in /backups. Without volumes, the coordinators' replicas of the log are deleted with their pods.
+# At other times, Helm refuses to change the log's place. Under a tool that only renders the chart, such as Argo CD, the
+# coordinators refuse to start instead.
 maintenance: false
 
 # More keys of the configuration file, such as { retention: { retention_ms: 86400000 } }. Put "off" in quotes.

@@ -7,6 +7,7 @@ use crate::kubelet::Network;
 use crate::site::{END, LOST_VOLUME, RESTORE, Site, test};
 
 const MOVE: &str = "## Move the log";
+const TAKE_OUT: &str = "### Take a shared log out";
 
 #[tokio::test]
 async fn it_works_on_ipv6_and_can_be_evicted_while_it_is_not_ready_as_root() -> Result<()> {
@@ -79,7 +80,7 @@ async fn it_is_restored_although_its_backups_are_in_another_zone_as_root() -> Re
 }
 
 #[tokio::test]
-async fn its_log_moves_to_etcd_and_on_to_postgres_and_no_rollback_leads_back_as_root() -> Result<()> {
+async fn its_log_moves_through_etcd_and_postgres_and_no_rollback_leads_back_as_root() -> Result<()> {
     test(Network::default(), async |site| {
         site.save_values(|_| String::new())?;
         site.install_released("ReadWriteMany").await?;
@@ -96,8 +97,6 @@ async fn its_log_moves_to_etcd_and_on_to_postgres_and_no_rollback_leads_back_as_
             .await?
             .says(&["set maintenance=true"])?;
         site.follow(MOVE).await?;
-        site.run("kubectl -n shop rollout status statefulset/covenant-etcd")
-            .await?;
         site.follow(END).await?;
         site.says("covenant-1", &["copying a replica"]).await?;
         site.sh("helm -n shop rollback covenant 1")
@@ -107,7 +106,7 @@ async fn its_log_moves_to_etcd_and_on_to_postgres_and_no_rollback_leads_back_as_
         let application = Application::new(&site, application.placed.get()).await?;
         application.goes_through(&site, site.is_healthy()).await?;
 
-        site.follow("### Move off the chart's etcd").await?;
+        site.follow(TAKE_OUT).await?;
         site.save_values(|log| format!("{log}\nreadyAfterSeconds: 0"))?;
         site.helm("-f values.yaml --set maintenance=true")
             .exits(1)
@@ -124,6 +123,13 @@ async fn its_log_moves_to_etcd_and_on_to_postgres_and_no_rollback_leads_back_as_
         application.goes_through(&site, site.is_healthy()).await?;
         let first = site.operator("tx show --key order-0").await?.json(0).await?;
         first.has("transaction.outcome=COMMITTED")?;
+
+        site.run("kubectl -n shop delete statefulset covenant").await?;
+        site.follow(TAKE_OUT).await?;
+        site.save_values(|_| String::new())?;
+        site.upgrade("-f values.yaml --history-max 1").await?;
+        let application = Application::new(&site, application.placed.get()).await?;
+        application.goes_through(&site, site.is_healthy()).await?;
         site.shop.knows_one_log().await
     })
     .await

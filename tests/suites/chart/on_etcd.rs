@@ -193,7 +193,19 @@ async fn only_a_change_of_its_own_restarts_etcd_and_never_while_a_member_is_down
             .exits(0)
             .await?;
         site.has_ready("covenant-etcd", 2).await?;
-        application.goes_through(&site, site.upgrade(resize)).await
+        application.goes_through(&site, site.upgrade(resize)).await?;
+
+        // So can an image that has not reached all members.
+        site.helm("--reuse-values --set image.tag=typo,etcd.resources.requests.memory=1Ti")
+            .exits(0)
+            .await?;
+        site.has_ready("covenant-etcd", 2).await?;
+        site.helm("--reuse-values --set image.tag=right").exits(0).await?;
+        assert_eq!(
+            site.get("statefulset covenant-etcd", "..image").await?,
+            "example/covenant:right-tools"
+        );
+        Ok(())
     })
     .await
 }

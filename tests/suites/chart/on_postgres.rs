@@ -92,7 +92,8 @@ async fn an_upgrade_never_leaves_the_log_to_a_pod_that_dns_does_not_know_yet_as_
 }
 
 #[tokio::test]
-async fn a_drain_spares_the_pods_only_while_they_may_have_the_only_copy_as_root() -> Result<()> {
+async fn a_drain_and_maintenance_spare_the_pods_only_while_they_may_have_the_only_copy_as_root() -> Result<()>
+{
     test(Network::default(), async |site| {
         site.save_values(quick)?;
         site.install().await?;
@@ -108,7 +109,16 @@ async fn a_drain_spares_the_pods_only_while_they_may_have_the_only_copy_as_root(
         site.shop.orders.admin(&end).await?;
         site.has_ready("covenant", 0).await?;
         ensure!(!site.may_evict("covenant-0").await?);
-        Ok(())
+        let stop = "-f values.yaml --set maintenance=true";
+        site.helm(stop)
+            .exits(1)
+            .await?
+            .says(&["save /data/log of each"])?;
+        let save = "kubectl -n shop exec covenant-0 -- tar -cC /data log | tar -x
+            covenant log verify --data-dir log
+            kubectl -n shop delete statefulset covenant";
+        site.run(save).await?;
+        site.upgrade(stop).await
     })
     .await
 }

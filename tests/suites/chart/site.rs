@@ -13,7 +13,7 @@ use crate::kubelet::{self, Network};
 pub(crate) const INSTALL: &str = "## Install the chart";
 pub(crate) const LOST_VOLUME: &str = "## When a volume is lost";
 pub(crate) const RESTORE: &str = "## Restore a site";
-pub(crate) const END: &str = "## End the maintenance";
+pub(crate) const END: &str = "## Start after a restore or a move";
 
 const LIMIT: Duration = Duration::from_secs(240);
 

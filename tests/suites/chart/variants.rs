@@ -113,6 +113,10 @@ async fn renders(api: &Api) -> Result<()> {
         ("--set backup.claim=b", r#"NEXT_WITHIN, value: "36h""#),
         (
             "--set backup.claim=b,backup.schedule='0 2 * * 0'",
+            r#"NEXT_WITHIN, value: "8d""#,
+        ),
+        (
+            "--set backup.claim=b,backup.schedule=@monthly",
             r#"NEXT_WITHIN, value: "32d""#,
         ),
         (

@@ -40,14 +40,21 @@ deploy/Containerfile.
 {{ print "etcd v3.5.37" (include "covenant.etcdPod" (list . .Values.image.repository)) | sha256sum }}
 {{- end }}
 
-{{/* The image of the etcd members. Takes (list $ THE_STATEFULSET_THAT_RUNS). */}}
+{{/*
+The image of the etcd members. Takes (list $ THE_STATEFULSET_THAT_RUNS). The one that runs is kept, unless it has never
+worked on all members, or is that of 0.1.5, whose etcd is older.
+*/}}
 {{- define "covenant.etcdImage" -}}
 {{- $ := first . -}}
+{{- $running := last . -}}
+{{- $image := include "covenant.image" (list $ "-tools") -}}
 {{- if $.Values.etcd.tag -}}
-{{ $.Values.image.repository }}:{{ $.Values.etcd.tag }}-tools
-{{- else if eq (dig "metadata" "annotations" "checksum/pod" "" (last .)) (include "covenant.etcdChecksum" $) -}}
-{{ (first (last .).spec.template.spec.containers).image }}
-{{- else -}}
-{{ include "covenant.image" (list $ "-tools") }}
+{{- $image = printf "%s:%s-tools" $.Values.image.repository $.Values.etcd.tag -}}
+{{- else if eq (dig "metadata" "annotations" "checksum/pod" "" $running) (include "covenant.etcdChecksum" $) -}}
+{{- $own := (first $running.spec.template.spec.containers).image -}}
+{{- with $running.status -}}
+{{- if and .readyReplicas (eq .currentRevision .updateRevision) (not (hasSuffix ":0.1.5-tools" $own)) }}{{ $image = $own }}{{ end -}}
 {{- end -}}
+{{- end -}}
+{{ $image }}
 {{- end }}

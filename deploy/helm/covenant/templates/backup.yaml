@@ -1,7 +1,9 @@
 {{- if .Values.backup.claim -}}
 {{- $files := include "covenant.files" (list . "operator" (include "covenant.backupDatabases" . | fromJson)) | fromYamlArray -}}
 {{- $files = concat $files (include "covenant.backupFiles" . | fromYamlArray) -}}
-{{- $isDaily := regexMatch "^ *(@(hourly|daily|midnight)|[^ ]+ +[^ ]+( +[*?]){3}) *$" .Values.backup.schedule -}}
+{{- $nextWithin := "32d" -}}
+{{- if regexMatch "^ *(@weekly|[^ ]+ +[^ ]+( +[*?](/1)?){2} )" .Values.backup.schedule }}{{ $nextWithin = "8d" }}{{ end -}}
+{{- if regexMatch "^ *(@(hourly|daily|midnight)|[^ ]+ +[^ ]+( +[*?](/1)?){3}) *$" .Values.backup.schedule }}{{ $nextWithin = "36h" }}{{ end -}}
 apiVersion: batch/v1
 kind: CronJob
 metadata: {{- include "covenant.metadata" (list . "-backup" "backup") | nindent 2 }}
@@ -32,7 +34,7 @@ spec:
               env:
                 - { name: NAME, value: {{ include "covenant.name" . }} }
                 - { name: KEEP, value: {{ int .Values.backup.keep | quote }} }
-                - { name: COVENANT_NEXT_WITHIN, value: {{ .Values.backup.nextWithin | default (ternary "36h" "32d" $isDaily) | quote }} }
+                - { name: COVENANT_NEXT_WITHIN, value: {{ .Values.backup.nextWithin | default $nextWithin | quote }} }
                 - { name: COVENANT_CONFIG, value: /etc/covenant/backup.toml }
                 - { name: COVENANT_ENDPOINT, value: {{ include "covenant.endpoint" . | quote }} }
                 - { name: COVENANT_TLS_DIR, value: /tls }

@@ -12,10 +12,14 @@
 {{- $annotations := dict "checksum/config" (include "covenant.config" . | sha256sum) -}}
 {{- $hasVolumes := ne (include "covenant.hasVolumes" .) "" -}}
 {{- if not $hasVolumes }}{{ $_ := set $annotations "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "data" }}{{ end -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "covenant.name" .) -}}
+{{- $delete := printf "`kubectl -n %s delete statefulset %s`" $.Release.Namespace .metadata.name -}}
+{{- if and $.Values.maintenance (not .spec.volumeClaimTemplates) (gt (int .spec.replicas) 1) (not (.status).readyReplicas) -}}
+{{- fail (printf "maintenance deletes the pods, and none is ready, so they may have the only copy of the last decisions; save /data/log of each with `kubectl cp`, and then run %s" $delete) -}}
+{{- end -}}
 {{- /* Kubernetes would refuse this change too, but only after Helm has changed the other objects. */ -}}
-{{- with (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "covenant.name" .)).spec -}}
-{{- if eq (empty .volumeClaimTemplates) $hasVolumes -}}
-{{- fail "the coordinators would gain or lose their volumes; follow \"Move the log\" in docs/operating/kubernetes.md" -}}
+{{- if eq (empty .spec.volumeClaimTemplates) $hasVolumes -}}
+{{- fail (printf "the coordinators would gain or lose their volumes. To move the log, follow docs/operating/kubernetes.md; if it is in PostgreSQL already, first run %s" $delete) -}}
 {{- end -}}
 {{- end -}}
 {{- $readyAfter := ternary 0 (dig "readyAfterSeconds" 35 .Values.AsMap) (eq (include "covenant.log" .) "volume") -}}

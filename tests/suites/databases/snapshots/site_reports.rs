@@ -19,6 +19,7 @@ async fn reported(site: &Databases) -> Result<(Option<f64>, Option<f64>)> {
 async fn only_a_complete_backup_moves_the_time_and_a_restart_keeps_it() -> Result<()> {
     let watched = |launch: Launch| launch.checkpoint_after(20).watched().unwrap();
     let setup = Setup {
+        mysql: &["log-bin=bin", "binlog-format=ROW", "server-id=1"],
         coordinator: Some(&watched),
         ..Setup::default()
     };
@@ -34,6 +35,7 @@ async fn only_a_complete_backup_moves_the_time_and_a_restart_keeps_it() -> Resul
         .env("MYSQL_BINDIR", folder.path())
         .exits(6)
         .await?;
+    back_up(&site, "point").arg("--no-dumps").exits(0).await?;
     site.coordinator.kill_and_restart().await?;
     assert_eq!(reported(&site).await?, first);
 

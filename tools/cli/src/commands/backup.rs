@@ -64,7 +64,7 @@ pub(crate) struct Args {
     /// With --site: dump nothing, and mark a point for the databases' own point-in-time recovery. The default of --max-hold is then 4s.
     #[arg(long, requires = "site")]
     no_dumps: bool,
-    /// With --site: the alert CovenantBackupLate fires unless another site backup follows within this time; "off" ends that. Default: as at the last backup, or 36h.
+    /// With --site: the alert CovenantBackupLate fires unless another site backup follows within this time; "off" ends that. Default: as at the last backup, or 36h. With --no-dumps, a backup counts only if you give this.
     #[arg(long, value_name = "DURATION", env = "COVENANT_NEXT_WITHIN", value_parser = duration_or_off)]
     next_within: Option<Duration>,
     /// With --site: the address of a database; repeat it for each. Default: the variable COVENANT_DATABASES, with white space between them.
@@ -91,7 +91,10 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             args.output,
         )
         .await?;
-        report(&holder.operators, args.next_within).await;
+        // A point that is marked every hour must not hide that the nightly dumps have stopped.
+        if !args.no_dumps || args.next_within.is_some() {
+            report(&holder.operators, args.next_within).await;
+        }
         return Ok(exit);
     }
     let file = NewFile::create(&args.to)?;
