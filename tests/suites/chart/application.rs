@@ -14,6 +14,8 @@ use crate::site::Site;
 pub(crate) struct Application {
     covenant: Covenant,
     pub(crate) placed: Cell<i64>,
+    /// The longest time that an order has taken, with its repeats.
+    pub(crate) longest: Cell<Duration>,
 }
 
 impl Application {
@@ -30,12 +32,13 @@ impl Application {
                 .timeout(Duration::from_secs(5))
                 .build()?,
             placed: placed.into(),
+            longest: Cell::default(),
         })
     }
 
     /// Places the next order, and repeats it under its key until it is answered.
     pub(crate) async fn order(&self) -> Result<()> {
-        let key = format!("order-{}", self.placed.get());
+        let (key, began) = (format!("order-{}", self.placed.get()), std::time::Instant::now());
         wait_until(&key, 3 * WAIT_LIMIT, async || {
             let run = self.covenant.run(&key, async |tx| {
                 tx.emit(Event {
@@ -58,6 +61,7 @@ impl Application {
         })
         .await?;
         self.placed.set(self.placed.get() + 1);
+        self.longest.update(|longest| longest.max(began.elapsed()));
         Ok(())
     }
 

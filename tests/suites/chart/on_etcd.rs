@@ -128,8 +128,17 @@ async fn a_member_without_its_volume_waits_for_both_others_and_gets_a_new_id_as_
         ))
         .await?;
         site.says("covenant-etcd-2", &["starting a new election"]).await?;
-        site.says("covenant-etcd-0", &["has no data, and waits"]).await?;
-        ensure!(etcdctl(&site, "coordinator-main", 2, "get /decision").await?.code != Some(0));
+        // Five tries outlast the delay of DNS.
+        let read = wait_until("five tries, or a majority", 3 * WAIT_LIMIT, async || {
+            let read = etcdctl(&site, "coordinator-main", 2, "get /decision").await?;
+            let log = site.run("kubectl -n shop logs covenant-etcd-0").await?;
+            ensure!(read.code == Some(0) || log.matches("has no data, and waits").count() >= 5);
+            Ok(read)
+        });
+        ensure!(
+            read.await?.code != Some(0),
+            "two members without the write have a majority"
+        );
 
         site.run(&first_returns).await?;
         site.has_ready("covenant-etcd", 3).await?;

@@ -66,24 +66,13 @@ async fn an_upgrade_never_leaves_the_log_to_a_pod_that_dns_does_not_know_yet_as_
     test(network, async |site| {
         site.save_values(str::to_owned)?;
         site.install().await?;
-        site.helm("-f values.yaml --set image.tag=next").exits(0).await?;
-        // An order waits for less than the delay if no name is stale.
-        let (application, mut longest) = (Application::new(&site, 0).await?, Duration::ZERO);
-        let orders = async {
-            let mut pace = tokio::time::interval(Duration::from_millis(200));
-            loop {
-                pace.tick().await;
-                let began = std::time::Instant::now();
-                application.order().await?;
-                longest = longest.max(began.elapsed());
-            }
-        };
-        tokio::select! {
-            settled = site.settles() => settled,
-            failed = orders => failed,
-        }?;
+        let application = Application::new(&site, 0).await?;
+        application
+            .goes_through(&site, site.upgrade("-f values.yaml --set image.tag=next"))
+            .await?;
+        let longest = application.longest.get();
         ensure!(
-            longest < network.dns_delay / 2,
+            longest < network.dns_delay / 3,
             "an order has waited for {longest:?}"
         );
         Ok(())
