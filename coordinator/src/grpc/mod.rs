@@ -62,8 +62,9 @@ use crate::transactions::send_queue::max_send_queue_bytes;
 use crate::{Config, Error};
 use databases::admission_service::AdmissionApi;
 use databases::database_service::DatabaseApi;
+use databases::inventory_service::InventoryApi;
 pub(crate) use databases::local_agents::Arrivals;
-use databases::{agent_service, inventory_service, local_agents, lock_service, loss_service};
+use databases::{agent_service, local_agents, lock_service, loss_service};
 use feed::event_service;
 use operators::operator_service;
 use partial_messages::{Budget, MAX_UNFINISHED_BYTES, MESSAGE_TIMEOUT};
@@ -107,9 +108,7 @@ pub(crate) async fn serve(
     let for_agents = Routes::new(participants(&config, handle.clone()))
         .add_service(AgentServiceServer::new(agents))
         .add_service(LockServiceServer::new(lock_service::LockApi(handle.clone())))
-        .add_service(InventoryServiceServer::new(inventory_service::InventoryApi(
-            handle.clone(),
-        )))
+        .add_service(InventoryServiceServer::new(InventoryApi(handle.clone())))
         .add_service(AdmissionServiceServer::new(AdmissionApi(handle.clone())))
         .add_service(EvidenceServiceServer::new(AdmissionApi(handle.clone())))
         .add_service(LogServiceServer::new(cluster.clone()))
