@@ -179,7 +179,9 @@ impl Site {
             .exits(0)
             .await?
             .stdout;
-        let job = format!("set -a\n{}", table.replace("0 2 * * * root ", ""));
+        // The command is where the archive puts it, and the path is the one that Debian's cron gives its jobs.
+        let cron = "mount --rbind $HOSTS/bin /usr/local/bin; set -a; PATH=/usr/bin:/bin";
+        let job = format!("{cron}\n{}", table.replace("0 2 * * * root ", ""));
         // The two must not be on different days.
         let (today, copy) = (
             |script: &str| script.replace("$(date -I)", "today"),
