@@ -33,6 +33,9 @@ async fn it_outlives_an_upgrade_and_the_loss_of_all_pods_and_is_restored_elsewhe
         site.shop.knows_one_log().await?;
 
         let (backups, backed_up) = (site.back_up().await?, application.placed.get());
+        // The next owner knows when a backup is due.
+        let hand_over = site.operator("cluster hand-over --reason test --yes").await?;
+        hand_over.exits(0).await?;
         let owner = site.owner().await?;
         let scrape = format!(
             "cd pki/monitor-main
