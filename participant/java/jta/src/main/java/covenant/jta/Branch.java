@@ -110,12 +110,12 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
 
   /** Runs before a call that may set a savepoint. */
   void beforeSavepoint() {
-    checkLateMark();
+    checkLateOpenFlag();
     told.beforeSavepoint();
   }
 
-  /** Throws if the transaction has ended unseen, which a repeated mark would hide later. */
-  void checkLateMark() {}
+  /** Throws if the transaction has ended unseen, which setting the open flag again would hide. */
+  void checkLateOpenFlag() {}
 
   /** Lowers the timeouts, and labels a global session. It returns false if it must wait. */
   abstract boolean sendAnnouncement() throws SQLException;
@@ -314,7 +314,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
       while (isStarted && depth < state.innermost.depth) {
         beforeSavepoint();
         run("SAVEPOINT covenant_" + ++depth);
-        sharing.mark(depth, null);
+        sharing.savepointSet(depth, null);
       }
     } catch (SQLException | RuntimeException e) {
       throw explain(e);

@@ -98,7 +98,7 @@ final class Core {
     return promotion.whole;
   }
 
-  /** A number for a branch. Those of the root are marked, because every commit includes them. */
+  /** A new branch number. The root's begin with ffffff, because every commit includes them. */
   String newNumber() {
     return child == null ? "ffffff" + Global.randomHex(6) : Global.randomHex(12);
   }

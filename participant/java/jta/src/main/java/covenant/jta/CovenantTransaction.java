@@ -356,7 +356,7 @@ public final class CovenantTransaction implements Transaction {
   }
 
   private void beginPreparing() {
-    // A mark for rollback comes either before this last check, or too late.
+    // Under this monitor, setRollbackOnly either precedes the last check or is refused.
     synchronized (core) {
       checkUnmarked();
       status = STATUS_PREPARING;

@@ -35,8 +35,8 @@ final class Enlisted {
   volatile Phase phase = Phase.NEW;
   volatile Scope usedIn;
 
-  /** A call has failed, so its connection should not serve another transaction. */
-  volatile boolean isSpoilt;
+  /** An XA call has failed, so the connection should not serve another transaction. */
+  volatile boolean hasXaFailure;
 
   /** The resource has ended it against the decision, or may have. */
   volatile boolean isAgainst;
@@ -113,7 +113,7 @@ final class Enlisted {
       xa.commit(id, true);
       phase = Phase.DONE;
     } catch (XAException | RuntimeException e) {
-      isSpoilt = true;
+      hasXaFailure = true;
       Heuristic what = XaErrors.heuristic(e);
       String said = resource.name() + " did not confirm the commit (" + XaErrors.describe(e) + ")";
       if (what == null) {
@@ -137,7 +137,7 @@ final class Enlisted {
   /** Returns false if the branch may still be prepared. A scan then finishes it. */
   boolean finish(boolean commits) {
     Exception error = resource.recovery.finish(xa, id, commits);
-    isSpoilt |= error != null;
+    hasXaFailure |= error != null;
     isAgainst = XaErrors.heuristic(error) != null;
     if (error != null && phase == Phase.PREPARED && !isAgainst) {
       // XAER_NOTA is usual if another replica's scan was faster.
@@ -173,7 +173,7 @@ final class Enlisted {
   }
 
   private AbortedException fail(String call, Exception error) {
-    isSpoilt = true;
+    hasXaFailure = true;
     String why = "%s failed in %s: %s".formatted(call, resource.name(), XaErrors.describe(error));
     return state.fail(
         XaErrors.has(error, XAException.XA_RBDEADLOCK)

@@ -257,7 +257,7 @@ final class GuardedCall {
         branch.turnAutoCommitOff();
       }
     } else if (kind == Guard.Kind.BATCH) {
-      branch.checkLateMark();
+      branch.checkLateOpenFlag();
     }
     return guard.guarded(callWithSettings(kind, sql), method.getReturnType(), sql);
   }
@@ -335,7 +335,7 @@ final class GuardedCall {
       branch.hasWritten = branch.hasWritten || countsRows(result) || hasChangedRows(sql, result);
     } else if (result instanceof Savepoint savepoint) {
       branch.savepoints.set(savepoint);
-      branch.sharing.mark(Savepoints.key(savepoint), guard.handle.seat);
+      branch.sharing.savepointSet(Savepoints.key(savepoint), guard.handle.seat);
     } else if (result instanceof Statement statement && guard.handle.own == null) {
       branch.statements.add(statement);
     } else if (name.equals("close")) {

@@ -53,10 +53,10 @@ final class LocalConnection implements InvocationHandler {
   /** The last transaction whose managers were found not to own it. */
   private CovenantTransaction apartFrom;
 
-  /** What stands in for this one while another manager has taken it. */
-  private LocalConnection lent;
+  /** Gets the calls while a manager that knows nothing of Covenant uses this one. Else null. */
+  private LocalConnection substitute;
 
-  private boolean isLentBusy;
+  private boolean isSubstituteBusy;
   private boolean hasLeft;
 
   private LocalConnection(CovenantDataSource source, ConnectionHook hook) {
@@ -125,7 +125,7 @@ final class LocalConnection implements InvocationHandler {
       }
     }
     // Before its first statement, a lazy proxy may be setting it up, and could not be asked.
-    boolean isInUse = owner != Owner.APPLICATION || lent != null || WORK.contains(name);
+    boolean isInUse = owner != Owner.APPLICATION || substitute != null || WORK.contains(name);
     boolean makesStatement = WORK.contains(name) && !name.equals("setSavepoint");
     // Another session would lack a schema that a statement has chosen.
     if (current != null
@@ -133,11 +133,11 @@ final class LocalConnection implements InvocationHandler {
         && !seat.hasSchemaBySql
         && hook.isTaken(this::isBehind, makesStatement)) {
       boolean ends = name.equals("commit") || (name.equals("rollback") && arguments == null);
-      isLentBusy = !ends && (isLentBusy || WORK.contains(name));
-      return lent(current).invoke(null, method, arguments);
+      isSubstituteBusy = !ends && (isSubstituteBusy || WORK.contains(name));
+      return substitute(current).invoke(null, method, arguments);
     }
-    if (!isLentBusy) {
-      closeLent();
+    if (!isSubstituteBusy) {
+      closeSubstitute();
     }
     if (name.equals("commit") || (name.equals("rollback") && arguments == null)) {
       // A listener of the mapper may run a transaction of its own after the commit.
@@ -153,7 +153,7 @@ final class LocalConnection implements InvocationHandler {
         return null;
       }
       if (current == null && owner == Owner.GUEST && (handle == null || handle.isIdle())) {
-        // The transaction has ended this guest's work already.
+        // The transaction has ended the joined manager's work already.
         return null;
       }
     }
@@ -170,16 +170,16 @@ final class LocalConnection implements InvocationHandler {
    * The other manager's commit would end a part of this transaction, so it gets a session of its
    * own.
    */
-  private LocalConnection lent(CovenantTransaction current) throws SQLException {
-    if (lent == null) {
+  private LocalConnection substitute(CovenantTransaction current) throws SQLException {
+    if (substitute == null) {
       LocalConnection other = new LocalConnection(source, hook);
       other.settings.putAll(settings);
       other.settings.keySet().removeAll(MODES);
       other.leave(current);
-      lent = other;
+      substitute = other;
       other.proxy.setAutoCommit(false);
     }
-    return lent;
+    return substitute;
   }
 
   /** Works as if the thread had no transaction. */
@@ -189,9 +189,9 @@ final class LocalConnection implements InvocationHandler {
     takeApart();
   }
 
-  private void closeLent() throws SQLException {
-    LocalConnection other = lent;
-    lent = null;
+  private void closeSubstitute() throws SQLException {
+    LocalConnection other = substitute;
+    substitute = null;
     if (other != null) {
       other.close();
     }
@@ -229,7 +229,7 @@ final class LocalConnection implements InvocationHandler {
       sends = false;
     }
     if (isInTransaction && owner == Owner.GUEST && MODES.contains(name)) {
-      // The branch outlives this guest, and the next one may write.
+      // The branch outlives the joined manager's method, and the next method may write.
       boolean begins = hook.beginning() == Owner.GUEST;
       sends &= name.equals("setTransactionIsolation") && begins;
     }
@@ -390,7 +390,7 @@ final class LocalConnection implements InvocationHandler {
     CovenantTransaction current = source.transactions.getTransaction();
     boolean losesWork =
         !isClosed && !hasLeft && current != null && isApart() && handle.hasUncommittedWrites();
-    closeLent();
+    closeSubstitute();
     isClosed = true;
     seat.isClosed = true;
     if (handle != null) {

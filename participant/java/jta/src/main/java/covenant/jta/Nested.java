@@ -225,7 +225,7 @@ public final class Nested implements AutoCloseable {
       }
       state.innermost = scope.parent;
       if (keeps) {
-        // Another thread may have set the mark just now, when it was too late to undo the child.
+        // Another thread may have marked the child for rollback when it was too late to undo it.
         scope.parent.isRollbackOnly |= scope.isRollbackOnly;
         scope.handToParent();
         scope.phase = Scope.Phase.COMMITTED;

@@ -32,7 +32,7 @@ final class PostgresBranch extends Branch {
       "SELECT current_setting(CASE WHEN current_setting('covenant.branch', true) = 'open'"
           + (" THEN 'covenant.branch' ELSE '" + ENDED + "' END)");
 
-  /** Gives a branch with the mark its name, which `prove` then checks. */
+  /** Replaces the open flag, if it is still set, by the branch's name, which `prove` checks. */
   private static final String NAME =
       "CASE WHEN current_setting('covenant.branch', true) = 'open'"
           + " THEN set_config('covenant.branch', %1$s, true) ELSE %1$s END";
@@ -144,10 +144,12 @@ final class PostgresBranch extends Branch {
   }
 
   @Override
-  void checkLateMark() {
+  void checkLateOpenFlag() {
     try {
       // Unlike CHECK, this takes no snapshot.
-      if (isUnwrapped && told.hasLateMark() && !query("SHOW covenant.branch").contains("open")) {
+      if (isUnwrapped
+          && told.hasLateOpenFlag()
+          && !query("SHOW covenant.branch").contains("open")) {
         throw endedByApplication("", null);
       }
     } catch (SQLException e) {
@@ -215,7 +217,7 @@ final class PostgresBranch extends Branch {
 
   void beforeProof() {
     checkStatements();
-    // The proof needs the mark, which a branch without a statement lacks.
+    // The proof needs the open flag, which a branch without a statement lacks.
     hasWork = true;
     hasQuery = true;
     announce();
@@ -250,7 +252,7 @@ final class PostgresBranch extends Branch {
   /** For a branch of which only the server knew that it must be listed. */
   private void prepareIfRoom(String prove, String prepare) throws SQLException {
     mustBeListed = true;
-    // Its name has replaced the mark, so a rollback must not look for that.
+    // The branch's name has replaced the open flag, so a rollback must not look for the flag.
     mayBePrepared = true;
     core.checkWidth();
     prepareBy(prove, prepare);
@@ -265,7 +267,7 @@ final class PostgresBranch extends Branch {
   @Override
   void commitAlone() throws SQLException, UnknownOutcomeException {
     checkStatements();
-    if (isUnwrapped && told.hasMark()) {
+    if (isUnwrapped && told.hasOpenFlag()) {
       query(CHECK);
     } else if (!Pgjdbc.canCommit(connection())) {
       // After a failed statement, COMMIT would roll back without an error.
@@ -307,7 +309,7 @@ final class PostgresBranch extends Branch {
   @Override
   void rollBackOpen() throws SQLException {
     try {
-      if (isUnwrapped && told.hasMark() && state.partialEffect == null && !mayBePrepared) {
+      if (isUnwrapped && told.hasOpenFlag() && state.partialEffect == null && !mayBePrepared) {
         query(CHECK);
       }
     } catch (SQLException e) {

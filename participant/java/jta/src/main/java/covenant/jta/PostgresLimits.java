@@ -8,7 +8,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 
-/** Gives a session in PostgreSQL its mark, its label and its timeouts. It lengthens no timeout. */
+/** Sets the open flag, the label and the timeouts of a PostgreSQL session. No timeout grows. */
 final class PostgresLimits {
   private static final Map<String, Long> UNITS_MS =
       Map.of("", 1L, "ms", 1L, "s", 1_000L, "min", 60_000L, "h", 3_600_000L, "d", 86_400_000L);
@@ -23,8 +23,8 @@ final class PostgresLimits {
   PostgresLimits(PostgresBranch branch) {
     this.branch = branch;
     State state = branch.state;
-    // A second mark would hide that the application has ended the transaction since the first.
-    if (!branch.told.hasMark()) {
+    // Setting the open flag again would hide that the application has ended the transaction.
+    if (!branch.told.hasOpenFlag()) {
       texts.put("covenant.branch", "open");
     }
     if (state.isCoordinated()) {

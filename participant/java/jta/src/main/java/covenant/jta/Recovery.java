@@ -379,17 +379,17 @@ final class Recovery {
     String what = commits ? "commit()" : "rollback()";
     Held own = held.get(id);
     // Its own connection may be dead, so after a failure the two connections take turns.
-    if (own != null && !own.branch.isSpoilt) {
-      own.branch.isSpoilt = true;
+    if (own != null && !own.branch.hasXaFailure) {
+      own.branch.hasXaFailure = true;
       if (connection.call(what, () -> finish(own.branch.xa, own.branch.id, commits)) == null) {
-        own.branch.isSpoilt = false;
+        own.branch.hasXaFailure = false;
         own.branch.phase = Enlisted.Phase.DONE;
         release(id);
         return;
       }
     }
     if (connection.call(what, () -> finish(xa, xid, commits)) != null && own != null) {
-      own.branch.isSpoilt = false;
+      own.branch.hasXaFailure = false;
     }
   }
 

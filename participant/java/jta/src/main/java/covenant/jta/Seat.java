@@ -9,7 +9,10 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 
-/** The lasting settings of one connection of the application, which may use several sessions. */
+/**
+ * A seat is one connection of the application, which may share a branch's session with other seats.
+ * It remembers the connection's lasting settings, and carries them from session to session.
+ */
 final class Seat {
   volatile boolean isClosed;
 

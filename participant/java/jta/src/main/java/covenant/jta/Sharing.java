@@ -41,7 +41,7 @@ final class Sharing {
     Change earlier;
   }
 
-  private record Mark(long time, Map<String, Change> actual, Map<String, Change> lasting) {}
+  private record Savepoint(long time, Map<String, Change> actual, Map<String, Change> lasting) {}
 
   private final Branch branch;
   private final boolean isMysql;
@@ -56,11 +56,11 @@ final class Sharing {
   /** What it came with. */
   private final Map<String, String> base = new HashMap<>();
 
-  private final Map<Object, Mark> marks = new HashMap<>();
+  private final Map<Object, Savepoint> savepoints = new HashMap<>();
   private final Set<Seat> withSavepoints = new HashSet<>();
   private long time;
 
-  /** The seat that has lent its session, or null. */
+  /** The seat whose own connection the branch runs on, or null if the branch borrowed one. */
   private Seat owner;
 
   /** What the session had before the DataSource chose for a later seat. */
@@ -250,7 +250,7 @@ final class Sharing {
     chosen.keySet().removeIf(one -> one != seat && !isNeeded(one));
     for (Step step : steps) {
       if (step.action() == Action.SAVEPOINT) {
-        mark(step.name(), seat);
+        savepointSet(step.name(), seat);
       } else if (step.action() == Action.ROLL_BACK) {
         rolledBack(step.name(), seat);
       }
@@ -289,9 +289,9 @@ final class Sharing {
   }
 
   /** Follows a savepoint. The seat is null for that of a child, whose key is its depth. */
-  void mark(Object key, Seat by) {
+  void savepointSet(Object key, Seat by) {
     if (branch instanceof PostgresBranch) {
-      marks.put(key, new Mark(time, Map.copyOf(actual), Map.copyOf(lasting)));
+      savepoints.put(key, new Savepoint(time, Map.copyOf(actual), Map.copyOf(lasting)));
       if (by != null) {
         withSavepoints.add(by);
       }
@@ -300,24 +300,24 @@ final class Sharing {
 
   /** A seat's rollback undoes only its own changes. */
   void rolledBack(Object key, Seat by) {
-    undone(marks.get(key), change -> change.seat == by);
+    undone(savepoints.get(key), change -> change.seat == by);
   }
 
   /** Nobody would set up a connection again that was taken in the child, so that part stays. */
   void childAborted(int depth) {
-    undone(marks.get(depth), change -> change.setUpIn == null || change.setUpIn.depth < depth);
+    undone(savepoints.get(depth), change -> change.setUpIn == null || change.setUpIn.depth < depth);
   }
 
-  private void undone(Mark mark, Predicate<Change> isUndone) {
-    if (mark == null) {
+  private void undone(Savepoint savepoint, Predicate<Change> isUndone) {
+    if (savepoint == null) {
       return;
     }
     checks.undone();
-    actual = new HashMap<>(mark.actual);
-    lasting = new HashMap<>(mark.lasting);
+    actual = new HashMap<>(savepoint.actual);
+    lasting = new HashMap<>(savepoint.lasting);
     for (Map<String, Change> changes : chosen.values()) {
       for (Change last : new ArrayList<>(changes.values())) {
-        Change kept = newest(last, one -> one.time <= mark.time || !isUndone.test(one));
+        Change kept = newest(last, one -> one.time <= savepoint.time || !isUndone.test(one));
         if (kept != last) {
           changes.compute(last.name, (name, old) -> kept);
           tellSeat(last.seat, last.name);
@@ -332,7 +332,7 @@ final class Sharing {
    */
   void end(boolean hasRolledBack) throws SQLException {
     if (hasRolledBack && !isMysql) {
-      undone(new Mark(0, Map.of(), Map.of()), change -> change.setUpIn == null);
+      undone(new Savepoint(0, Map.of(), Map.of()), change -> change.setUpIn == null);
       return;
     }
     Map<String, String> wrong = new HashMap<>();

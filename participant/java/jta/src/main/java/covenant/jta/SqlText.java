@@ -153,9 +153,9 @@ final class SqlText {
       }
     }
     if (text.startsWith("$", end)) {
-      String mark = text.substring(start, end + 1);
-      int closing = text.indexOf(mark, end + 1);
-      at = closing < 0 ? at : closing + mark.length();
+      String delimiter = text.substring(start, end + 1);
+      int closing = text.indexOf(delimiter, end + 1);
+      at = closing < 0 ? at : closing + delimiter.length();
     }
   }
 

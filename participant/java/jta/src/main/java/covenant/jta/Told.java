@@ -7,8 +7,8 @@ final class Told {
   /** Each level includes the ones before it. */
   private enum Level {
     NOTHING,
-    /** In PostgreSQL, a setting that ends with the transaction, and so shows a hidden commit. */
-    MARK,
+    /** PostgreSQL's setting covenant.branch. It ends with the transaction, so it shows a commit. */
+    OPEN_FLAG,
     TIMEOUTS,
     GLOBAL
   }
@@ -51,15 +51,15 @@ final class Told {
     if (state.hasDeadline() || state.hasLockTimeout()) {
       return Level.TIMEOUTS;
     }
-    return branch.isUnwrapped ? Level.MARK : Level.NOTHING;
+    return branch.isUnwrapped ? Level.OPEN_FLAG : Level.NOTHING;
   }
 
-  boolean hasMark() {
+  boolean hasOpenFlag() {
     return now != Level.NOTHING;
   }
 
-  boolean hasLateMark() {
-    return hasMark() && lasting == Level.NOTHING;
+  boolean hasLateOpenFlag() {
+    return hasOpenFlag() && lasting == Level.NOTHING;
   }
 
   void beforeSavepoint() {

@@ -180,7 +180,7 @@ final class XaBranch extends PlainBranch {
   @Override
   void rollBackOpen() throws SQLException {
     enlisted.rollBack();
-    if (enlisted.isSpoilt) {
+    if (enlisted.hasXaFailure) {
       throw new SQLException("a call of XA has failed on this connection");
     }
     // H2 turns auto-commit on at the end of a branch.

@@ -20,11 +20,11 @@ public final class CommitErrors {
   private CommitErrors() {}
 
   /**
-   * @param failedGuest the name of a method whose failure has marked the transaction, or null
+   * @param failedMethod the name of a method whose failure has marked the transaction, or null
    * @param translators where the translators to DataAccessException are, or null to use none
    */
   static RuntimeException explain(
-      UnexpectedRollbackException error, String failedGuest, ListableBeanFactory translators) {
+      UnexpectedRollbackException error, String failedMethod, ListableBeanFactory translators) {
     DataAccessException translated = translate(error, translators);
     if (translated != null) {
       return translated;
@@ -33,13 +33,13 @@ public final class CommitErrors {
       return error;
     }
     // A listener's container logs only this message, and not the causes.
-    if (failedGuest == null || Errors.reason(error).equals("DEADLINE_EXCEEDED")) {
+    if (failedMethod == null || Errors.reason(error).equals("DEADLINE_EXCEEDED")) {
       return new UnexpectedRollbackException(error.getCause().getMessage(), error.getCause());
     }
     String why =
         "%s has failed, and the databases commit together, so all were rolled back; to go on"
             + " after its failure, give that method the propagation REQUIRES_NEW";
-    return new UnexpectedRollbackException(why.formatted(failedGuest), error.getCause());
+    return new UnexpectedRollbackException(why.formatted(failedMethod), error.getCause());
   }
 
   private static DataAccessException translate(

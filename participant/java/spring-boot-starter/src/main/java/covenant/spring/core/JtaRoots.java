@@ -38,7 +38,7 @@ public final class JtaRoots {
     }
   }
 
-  static void mark(CovenantTransactionManager transactions) {
+  static void noteCurrent(CovenantTransactionManager transactions) {
     transactions.putResource(JtaRoots.class, Set.of());
   }
 

@@ -10,7 +10,7 @@ public class Method extends JtaTransactionObject {
   Nested child;
 
   /** Null unless the method is the first of its manager in a transaction that it did not begin. */
-  Guest guest;
+  JoinedMethod joined;
 
   /** Null unless the method began the transaction. */
   Runnable resumeOuter;

@@ -29,7 +29,7 @@ public interface Sessions {
   default void joinUnprepared(CovenantTransactionManager transactions) {}
 
   /** Runs a step that sets a connection up for a method that did not begin the transaction. */
-  default void setUpAsGuest(Runnable step) {
+  default void setUpAsJoined(Runnable step) {
     step.run();
   }
 }

@@ -174,7 +174,7 @@ public class SpringTransactions extends JtaTransactionManager {
     if (definition.isReadOnly()) {
       transactions.getTransaction().setReadOnly();
     } else {
-      JtaRoots.mark(transactions);
+      JtaRoots.noteCurrent(transactions);
     }
   }
 
@@ -210,11 +210,11 @@ public class SpringTransactions extends JtaTransactionManager {
   }
 
   protected void commitRoot(DefaultTransactionStatus status) {
-    String failedGuest = Guest.failedIn(transactions);
+    String failedMethod = JoinedMethod.failedIn(transactions);
     try {
       super.doCommit(status);
     } catch (UnexpectedRollbackException e) {
-      throw CommitErrors.explain(e, failedGuest, translators);
+      throw CommitErrors.explain(e, failedMethod, translators);
     }
   }
 
@@ -239,9 +239,9 @@ public class SpringTransactions extends JtaTransactionManager {
   }
 
   private static void leave(DefaultTransactionStatus status, boolean commits) {
-    Guest guest = status.hasTransaction() ? methodOf(status).guest : null;
-    if (guest != null) {
-      guest.leave(commits && (guest.isMarked() || !status.isRollbackOnly()));
+    JoinedMethod joined = status.hasTransaction() ? methodOf(status).joined : null;
+    if (joined != null) {
+      joined.leave(commits && (joined.isMarked() || !status.isRollbackOnly()));
     }
     if (RunScope.current() != null) {
       RunScope.current().leave(status, commits);
@@ -251,7 +251,7 @@ public class SpringTransactions extends JtaTransactionManager {
   @Override
   protected void doSetRollbackOnly(DefaultTransactionStatus status) {
     leave(status, false);
-    if (methodOf(status).guest == null
+    if (methodOf(status).joined == null
         && (isGlobalRollbackOnParticipationFailure() || status.isLocalRollbackOnly())) {
       markForRollback(status);
     }
@@ -278,7 +278,7 @@ public class SpringTransactions extends JtaTransactionManager {
     boolean isOutermostInRun = run != null && !run.hasMethod();
     // This comes first, so that a refusal leaves nothing on the thread.
     if (transactions.getTransaction() != null
-        && (isOutermostGuest(status) || (isOutermostInRun && childOf(status) == null))) {
+        && (isOutermostJoined(status) || (isOutermostInRun && childOf(status) == null))) {
       setIsolation(definition);
     }
     beginCallbacks(status, definition);
@@ -289,7 +289,7 @@ public class SpringTransactions extends JtaTransactionManager {
     if (!method.isRoot()) {
       join(status, definition, isOutermostInRun || status.isNewSynchronization());
     }
-    if (method.guest != null && method.guest.hasOwnSessions()) {
+    if (method.joined != null && method.joined.hasOwnSessions()) {
       return;
     }
     // Without that setting, Spring would not tell this class that the method has failed.
@@ -311,19 +311,19 @@ public class SpringTransactions extends JtaTransactionManager {
   }
 
   /** Null if a method that joins the thread's transaction just goes on with its caller's work. */
-  protected Guest guestFor(Method method, TransactionDefinition definition) {
+  protected JoinedMethod joinedMethodFor(Method method, TransactionDefinition definition) {
     return null;
   }
 
   private void join(
       DefaultTransactionStatus status, TransactionDefinition definition, boolean isOutermost) {
     Method method = methodOf(status);
-    method.guest = guestFor(method, definition);
-    if (method.guest == null) {
+    method.joined = joinedMethodFor(method, definition);
+    if (method.joined == null) {
       return;
     }
     try {
-      method.guest.enter(isOutermost);
+      method.joined.enter(isOutermost);
     } catch (RuntimeException | Error e) {
       if (status.isNewSynchronization()) {
         TransactionSynchronizationManager.clear();
@@ -336,7 +336,7 @@ public class SpringTransactions extends JtaTransactionManager {
   }
 
   /** Whether this is the outermost method in a transaction that Spring did not begin. */
-  private static boolean isOutermostGuest(DefaultTransactionStatus status) {
+  private static boolean isOutermostJoined(DefaultTransactionStatus status) {
     return status.hasTransaction() && !status.isNewTransaction() && status.isNewSynchronization();
   }
 
@@ -351,7 +351,7 @@ public class SpringTransactions extends JtaTransactionManager {
     }
     leave(status, true);
     boolean isOutermostChild = childOf(status) != null && status.isNewSynchronization();
-    if (!isOutermostGuest(status) && !isOutermostChild) {
+    if (!isOutermostJoined(status) && !isOutermostChild) {
       return;
     }
     if (!status.isReadOnly() && !status.isRollbackOnly()) {

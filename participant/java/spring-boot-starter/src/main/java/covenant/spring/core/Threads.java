@@ -27,10 +27,10 @@ record Threads(SpringTransactions spring) implements ThreadHook {
   public Runnable visit() {
     // An executor may run the block in a thread that has a transaction.
     Runnable resume = Callbacks.suspendWith(spring.sessions);
-    TransactionStatus guest = spring.getTransaction(null);
+    TransactionStatus joined = spring.getTransaction(null);
     return () -> {
       try {
-        spring.commit(guest);
+        spring.commit(joined);
       } finally {
         resume.run();
       }

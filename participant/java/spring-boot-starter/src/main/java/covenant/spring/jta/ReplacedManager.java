@@ -1,7 +1,7 @@
 package covenant.spring.jta;
 
 import covenant.jta.CovenantTransactionManager;
-import covenant.spring.core.Guest;
+import covenant.spring.core.JoinedMethod;
 import covenant.spring.core.Method;
 import covenant.spring.core.OwnManager;
 import covenant.spring.core.Sessions;
@@ -9,7 +9,7 @@ import covenant.spring.core.SpringTransactions;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.DefaultTransactionStatus;
 
-/** A JTA manager in the place of a local one. Its methods are guests under any other manager. */
+/** A JTA manager in the place of a local one. Its methods join other managers' transactions. */
 public final class ReplacedManager extends SpringTransactions {
   private static final long serialVersionUID = 1;
 
@@ -35,19 +35,19 @@ public final class ReplacedManager extends SpringTransactions {
   }
 
   @Override
-  protected Guest guestFor(Method method, TransactionDefinition definition) {
+  protected JoinedMethod joinedMethodFor(Method method, TransactionDefinition definition) {
     Object outer = transactions.getResource(new Innermost());
     // Without that setting, Spring would not tell this class that the method has failed.
     return outer != manager.resource() && isGlobalRollbackOnParticipationFailure()
-        ? new JtaGuest(definition, outer)
+        ? new JtaJoinedMethod(definition, outer)
         : null;
   }
 
   /** It shares its caller's sessions, unless a router must choose again. */
-  private final class JtaGuest extends Guest {
+  private final class JtaJoinedMethod extends JoinedMethod {
     private final Object outer;
 
-    JtaGuest(TransactionDefinition definition, Object outer) {
+    JtaJoinedMethod(TransactionDefinition definition, Object outer) {
       super(ReplacedManager.this, ReplacedManager.this.manager, definition);
       this.outer = outer;
     }

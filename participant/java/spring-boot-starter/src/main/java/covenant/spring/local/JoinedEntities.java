@@ -130,15 +130,15 @@ final class JoinedEntities implements TransactionSynchronization {
   }
 
   /** Whether the EntityManager of a method can wait for the outcome after that method's end. */
-  static boolean canKeepOpen(Part guest) {
-    return guest.manager.isPlain()
-        && !guest.hasOlderEntities
-        && BoundEntities.isHibernates(BoundEntities.of(guest.manager.resource()));
+  static boolean canKeepOpen(Part part) {
+    return part.manager.isPlain()
+        && !part.hasOlderEntities
+        && BoundEntities.isHibernates(BoundEntities.of(part.manager.resource()));
   }
 
-  static TransactionSynchronization keepOpen(CovenantTransactionManager transactions, Part guest) {
+  static TransactionSynchronization keepOpen(CovenantTransactionManager transactions, Part part) {
     JoinedEntities joined =
-        new JoinedEntities(transactions, BoundEntities.of(guest.manager.resource()));
+        new JoinedEntities(transactions, BoundEntities.of(part.manager.resource()));
     // Under another manager, entities are detached after their method. Under run they are not.
     boolean detaches = Part.all().anyMatch(one -> one.isRoot);
     if (detaches) {
@@ -229,7 +229,7 @@ final class JoinedEntities implements TransactionSynchronization {
     }
   }
 
-  /** Hibernate drops a marked session at its close, and would forget the mark. */
+  /** Hibernate drops a session at its close, and would forget that it was marked for rollback. */
   @Override
   public void beforeCompletion() {
     if (!hasEnded && local.isActive() && local.getRollbackOnly()) {
@@ -254,7 +254,7 @@ final class JoinedEntities implements TransactionSynchronization {
   private void end(boolean commits) {
     if (!hasEnded && local.isActive()) {
       hasEnded = true;
-      LocalCalls.endGuest(commits ? local::commit : local::rollback);
+      LocalCalls.endJoined(commits ? local::commit : local::rollback);
     }
   }
 }

@@ -62,8 +62,8 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
     with(ENDING, ending, step);
   }
 
-  /** A guest's commit or rollback only ends its sessions. The root ends the branches. */
-  static void endGuest(Runnable step) {
+  /** A joined method's commit or rollback only ends its sessions. The root ends the branches. */
+  static void endJoined(Runnable step) {
     end((isIt, commits) -> true, step);
   }
 

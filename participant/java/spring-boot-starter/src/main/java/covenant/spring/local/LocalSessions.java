@@ -37,7 +37,7 @@ enum LocalSessions implements Sessions {
   }
 
   @Override
-  public void setUpAsGuest(Runnable step) {
+  public void setUpAsJoined(Runnable step) {
     LocalCalls.begin(Owner.GUEST, step);
   }
 }

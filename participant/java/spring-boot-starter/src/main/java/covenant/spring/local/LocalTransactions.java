@@ -2,7 +2,7 @@ package covenant.spring.local;
 
 import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
-import covenant.spring.core.Guest;
+import covenant.spring.core.JoinedMethod;
 import covenant.spring.core.Method;
 import covenant.spring.core.OwnManager;
 import covenant.spring.core.SpringTransactions;
@@ -100,14 +100,14 @@ final class LocalTransactions extends SpringTransactions {
   }
 
   @Override
-  protected Guest guestFor(Method any, TransactionDefinition definition) {
+  protected JoinedMethod joinedMethodFor(Method any, TransactionDefinition definition) {
     LocalMethod method = (LocalMethod) any;
     method.part = method.isAside ? null : Part.of(manager);
     if (method.isAside || method.part != null) {
       return null;
     }
     method.part = new Part(manager, definition, transactions.getTransaction(), false);
-    return new LocalGuest(this, method.part);
+    return new LocalJoinedMethod(this, method.part);
   }
 
   private record Suspended(Object transaction, Runnable resumeParts) {}
@@ -150,7 +150,7 @@ final class LocalTransactions extends SpringTransactions {
     }
   }
 
-  /** The manager's own mark ends at a rollback to a savepoint. In a child, only that is marked. */
+  /** A rollback to a savepoint clears the manager's rollback-only flag. A child is marked alone. */
   @Override
   protected void markForRollback(DefaultTransactionStatus status) {
     Part part = methodOf(status).part;

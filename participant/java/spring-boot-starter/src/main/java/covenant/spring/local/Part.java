@@ -45,7 +45,7 @@ final class Part {
   /** It is a read-only method that loads into the EntityManager of a JTA transaction. */
   boolean readsForCaller;
 
-  /** The mark for rollback of such a method, whose caller may go on. */
+  /** Such a method is marked for rollback, but its caller may go on. */
   boolean isMarked;
 
   /** Its EntityManager is off the thread for good. */

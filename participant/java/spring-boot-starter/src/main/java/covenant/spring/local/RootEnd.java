@@ -30,7 +30,7 @@ final class RootEnd implements LocalCalls.Ending {
 
   void commit() {
     if (root.isRollbackOnly()) {
-      // Spring has seen the mark, and reports it.
+      // Spring has seen that the transaction is marked for rollback, and reports that.
       rollBack();
       return;
     }

@@ -18,8 +18,8 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.postgresql.PGConnection;
 
-/** A branch in PostgreSQL gets its mark late, and no hidden end or failure passes for a commit. */
-class MarkTest extends WithItems {
+/** PostgreSQL's open flag is set late, and no hidden end or failure passes for a commit. */
+class OpenFlagTest extends WithItems {
   @ParameterizedTest
   @ValueSource(strings = {"orders", "stock"})
   void aHiddenCommitBeforeTheSecondDatabaseIsFound(String then) throws Throwable {
@@ -40,7 +40,7 @@ class MarkTest extends WithItems {
 
   @ParameterizedTest
   @ValueSource(strings = {"call", "text", "batch"})
-  void aRollbackToBeforeTheMarkIsNoEnd(String way) throws Throwable {
+  void aRollbackToBeforeTheOpenFlagIsNoEnd(String way) throws Throwable {
     try (Shop shop = Driver.PGJDBC.shop()) {
       shop.jta.begin();
       Connection orders = shop.connection("orders");
@@ -64,7 +64,7 @@ class MarkTest extends WithItems {
 
   @ParameterizedTest
   @ValueSource(strings = {"call", "text", "batch"})
-  void aRepeatedMarkHidesNoCommit(String way) throws Throwable {
+  void aRepeatedOpenFlagHidesNoCommit(String way) throws Throwable {
     try (Shop shop = Driver.PGJDBC.shop()) {
       AbortedException error =
           shop.assertAborts(

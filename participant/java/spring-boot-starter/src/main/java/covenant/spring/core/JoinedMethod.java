@@ -21,7 +21,7 @@ import org.springframework.transaction.support.TransactionSynchronizationUtils;
  * Without Covenant it would have a transaction of its own, so it keeps its routing and its modes,
  * and flushes at its end. Only its commit waits.
  */
-public abstract class Guest {
+public abstract class JoinedMethod {
   protected final CovenantTransactionManager transactions;
   protected final OwnManager manager;
   protected final TransactionDefinition definition;
@@ -43,7 +43,8 @@ public abstract class Guest {
   /** What outer methods still have on the thread while this one has its own sessions. */
   private Set<Object> staying;
 
-  protected Guest(SpringTransactions spring, OwnManager manager, TransactionDefinition definition) {
+  protected JoinedMethod(
+      SpringTransactions spring, OwnManager manager, TransactionDefinition definition) {
     this.transactions = spring.transactions;
     this.sessions = spring.sessions;
     this.transaction = transactions.getTransaction();
@@ -117,7 +118,7 @@ public abstract class Guest {
 
   protected final void setIsolation() {
     if (definition.getIsolationLevel() != TransactionDefinition.ISOLATION_DEFAULT) {
-      sessions.setUpAsGuest(() -> setIsolationOfBranch(definition.getIsolationLevel()));
+      sessions.setUpAsJoined(() -> setIsolationOfBranch(definition.getIsolationLevel()));
     }
   }
 
@@ -190,16 +191,16 @@ public abstract class Guest {
   /** No database can undo the method's statements alone. */
   protected void fail() {
     transaction.setRollbackOnly();
-    if (transactions.getResource(Guest.class) == null) {
-      transactions.putResource(Guest.class, definition.getName());
+    if (transactions.getResource(JoinedMethod.class) == null) {
+      transactions.putResource(JoinedMethod.class, definition.getName());
     }
   }
 
-  /** The name of the first guest that has failed the thread's transaction, or null. */
+  /** The name of the first joined method that has failed the thread's transaction, or null. */
   static String failedIn(CovenantTransactionManager transactions) {
     return transactions.getTransaction() == null
         ? null
-        : (String) transactions.getResource(Guest.class);
+        : (String) transactions.getResource(JoinedMethod.class);
   }
 
   private void close() {

@@ -2,14 +2,14 @@ package covenant.spring.local;
 
 import covenant.spring.core.BoundEntities;
 import covenant.spring.core.Callbacks;
-import covenant.spring.core.Guest;
+import covenant.spring.core.JoinedMethod;
 import covenant.spring.core.JtaRoots;
 import org.springframework.transaction.CannotCreateTransactionException;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/** A guest whose manager still opens and closes its sessions, unless it shares its caller's. */
-final class LocalGuest extends Guest {
+/** A joined method whose manager opens and closes its sessions, unless it shares its caller's. */
+final class LocalJoinedMethod extends JoinedMethod {
   private final Part part;
   private final long changesBefore = LocalCalls.changes();
 
@@ -19,7 +19,7 @@ final class LocalGuest extends Guest {
   /** Its EntityManager stays open until the outcome is known. */
   private boolean closesLate;
 
-  LocalGuest(LocalTransactions spring, Part part) {
+  LocalJoinedMethod(LocalTransactions spring, Part part) {
     super(spring, part.manager, part.definition);
     this.part = part;
   }
@@ -101,7 +101,7 @@ final class LocalGuest extends Guest {
     if (hasEntities && !definition.isReadOnly()) {
       last.add(SharedCaches.evictAtEnd(manager.resource()));
     }
-    LocalCalls.endGuest(() -> part.run(Step.COMMIT));
+    LocalCalls.endJoined(() -> part.run(Step.COMMIT));
   }
 
   @Override
@@ -119,7 +119,7 @@ final class LocalGuest extends Guest {
     if (!definition.isReadOnly() || hasChanged()) {
       super.fail();
     }
-    LocalCalls.endGuest(() -> part.run(Step.ROLLBACK));
+    LocalCalls.endJoined(() -> part.run(Step.ROLLBACK));
   }
 
   /** Whether a read-only method has changed something all the same. No database refuses that. */
