@@ -10,12 +10,13 @@ Without a session, messages are dropped: both sides repeat whatever is due when 
 from __future__ import annotations
 
 import heapq
-import zlib
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 from typing import NamedTuple
 from uuid import UUID
 
+from ._backoff import SLOWEST
+from ._backoff import pause_ms as pause_ms
+from ._entries import Coordinator, Entry
 from .values import (
     DUPLICATE_TRANSACTION,
     Branch,
@@ -45,11 +46,7 @@ MAX_WAITING = 10_000
 MAX_LINEAGES = 64
 """The maximum number of coordinator lineages whose low-water mark and position are kept."""
 
-_SLOWEST = 32
-"""A number of failures at which the backoff has reached its cap."""
-
 _HOLDS = {State.PREPARING, State.PREPARED, State.ABORTING, State.RESOLVING}
-_BY_HAND = {State.HEURISTIC, State.FORGETTING, State.FORGOTTEN}
 _SPEAKS = {State.PREPARED, State.HEURISTIC}
 
 
@@ -98,36 +95,6 @@ class Alarm(NamedTuple):
 Effect = Say | Call | RaiseFloor | Alarm
 
 
-@dataclass(slots=True)
-class _Entry:
-    xid: Xid
-    transaction_id: str
-    state: State
-    operation: bytes = b""
-    traceparent: str = ""
-    aborted: bool = False
-    """ABORT came while it was being prepared (P10)."""
-    by_hand: Decision | None = None
-    since: int = 0
-    ask_at: int = -1
-    deliveries: int = 0
-    is_recorded: bool = False
-    """The coordinator has recorded the report, so it is repeated only at the slowest pace (P18)."""
-
-    @property
-    def open_name(self) -> str:
-        """The state's name for operators, if the branch waits for a decision or for FORGET; otherwise empty."""
-        if self.state in (State.HEURISTIC, State.FORGETTING) and self.by_hand:
-            return f"HEURISTIC_{self.by_hand.name}"
-        return self.state.name if self.state in (State.PREPARED, State.RESOLVING) else ""
-
-    @property
-    def has_effect(self) -> bool:
-        """Whether the branch has taken effect (P2). COMMITTING counts, because the decision is already durable."""
-        by_hand = self.state in _BY_HAND and self.by_hand is Decision.COMMIT
-        return by_hand or self.state in (State.COMMITTING, State.COMMITTED)
-
-
 class Seen(NamedTuple):
     """What Hello reports about one coordinator's log."""
 
@@ -137,14 +104,6 @@ class Seen(NamedTuple):
     """An attempt above every kept branch of that lineage, and not below its low-water mark."""
 
 
-@dataclass(slots=True)
-class _Coordinator:
-    low_water_mark: Floor = field(default_factory=Floor)
-    position: int = 0
-    tombstones: list[tuple[int, int, Xid]] = field(default_factory=list)
-    """A heap by (counter, seq), the order in which a low-water mark drops them."""
-
-
 class Machine:
     """All branches of one participant."""
 
@@ -152,11 +111,11 @@ class Machine:
         """Starts from the resource's recovered state: the holds are restored, and the new incarnation is durable."""
         self.effects: list[Effect] = []
         self.session: UUID | None = None
-        self._branches: dict[Xid, _Entry] = {}
+        self._branches: dict[Xid, Entry] = {}
         self._attempts: dict[str, set[Xid]] = {}
         self._waiting: set[Xid] = set()
         self._timers: list[tuple[int, Xid, str]] = []
-        self._known: dict[UUID, _Coordinator] = {}
+        self._known: dict[UUID, Coordinator] = {}
         for lineage, mark in recovered.floors.items():
             self._coordinator(lineage).low_water_mark = mark
         for lineage, position in recovered.positions.items():
@@ -206,9 +165,12 @@ class Machine:
 
     def next_deadline(self) -> int | None:
         """When `tick` is due next, in milliseconds."""
-        while self._timers and not self._is_armed(self._timers[0]):
+        while self._timers:
+            at, xid, what = self._timers[0]
+            if xid in self._branches and self._branches[xid].is_armed(at, what):
+                return at
             heapq.heappop(self._timers)
-        return self._timers[0][0] if self._timers else None
+        return None
 
     # Inputs: sessions and time.
 
@@ -293,7 +255,7 @@ class Machine:
         if refusal := self.refusal(xid, what):
             return refusal
         entry = self._branches[xid]
-        self._leave_doubt(entry, State.RESOLVING)
+        entry.leave_doubt(State.RESOLVING)
         entry.by_hand = what
         self.effects.append(Call("resolve", xid, (xid, what, by)))
         return None
@@ -316,7 +278,7 @@ class Machine:
         """Forgets a branch that was decided manually, on an admin command (P19). Returns the refusal, if any."""
         if refusal := self.forget_refusal(xid):
             return refusal
-        self._leave_doubt(self._branches[xid], State.FORGETTING)
+        self._branches[xid].leave_doubt(State.FORGETTING)
         self.effects.append(Call("forget", xid, (xid, by)))
         return None
 
@@ -343,7 +305,7 @@ class Machine:
             if len(call.arguments) == 1:
                 self._say("forget_ack", entry.xid)
 
-    def _prepared(self, now: int, entry: _Entry, vote: Vote | No) -> None:
+    def _prepared(self, now: int, entry: Entry, vote: Vote | No) -> None:
         """Sends the vote (P4, P5, P9). If ABORT came meanwhile, aborts the branch and sends no vote (P10)."""
         if vote is not Vote.YES:
             self._remove(entry.xid)
@@ -380,7 +342,7 @@ class Machine:
     def _prepare_unknown(self, message: Heard) -> None:
         """P1 to P6."""
         _, xid, transaction_id, operation, traceparent = message
-        known = self._known.get(xid.lineage, _Coordinator())
+        known = self._known.get(xid.lineage, Coordinator())
         attempts = [self._branches[other] for other in sorted(self._attempts.get(transaction_id, ()))]
         effect = next((other for other in attempts if other.has_effect), None)
         waits = any(other.state in _HOLDS for other in attempts)
@@ -409,7 +371,7 @@ class Machine:
         if entry is None or entry.state is State.WAITING:
             self._commit_unknown(message.xid)
         elif entry.state is State.PREPARED:
-            self._leave_doubt(entry, State.COMMITTING)
+            entry.leave_doubt(State.COMMITTING)
             self.effects.append(Call("commit", entry.xid, (entry.xid,)))
             self._wake(entry.transaction_id)
         elif entry.aborted or entry.state is State.ABORTING:
@@ -422,7 +384,7 @@ class Machine:
         elif entry.state is State.FORGOTTEN:
             self._commit_forgotten(entry)
 
-    def _commit_forgotten(self, entry: _Entry) -> None:
+    def _commit_forgotten(self, entry: Entry) -> None:
         """P20: COMMIT for a forgotten branch means that the coordinator lost its HEURISTIC and FORGET records."""
         if entry.by_hand is Decision.COMMIT:
             self._say("ack", entry.xid)
@@ -431,7 +393,7 @@ class Machine:
 
     def _commit_unknown(self, xid: Xid) -> None:
         """P8: never a silent ACK."""
-        if xid.is_below(self._known.get(xid.lineage, _Coordinator()).low_water_mark):
+        if xid.is_below(self._known.get(xid.lineage, Coordinator()).low_water_mark):
             self._say("ack", xid)
         else:
             self._alarm("LOST_STATE", xid, "COMMIT for a branch that is not known here")
@@ -446,7 +408,7 @@ class Machine:
         elif entry.state is State.PREPARING:
             entry.aborted = True
         elif entry.state is State.PREPARED:
-            self._leave_doubt(entry, State.ABORTING)
+            entry.leave_doubt(State.ABORTING)
             self.effects.append(Call("abort", entry.xid, (entry.xid,)))
         elif entry.state in (State.COMMITTING, State.COMMITTED):
             self._alarm("CONTRARY_DECISION", entry.xid, "ABORT after COMMIT of the same attempt")
@@ -458,7 +420,7 @@ class Machine:
         if entry is None or entry.state in (State.WAITING, State.ABORTING, State.FORGOTTEN):
             self._say("forget_ack", message.xid)
         elif entry.state is State.HEURISTIC:
-            self._leave_doubt(entry, State.FORGETTING)
+            entry.leave_doubt(State.FORGETTING)
             self.effects.append(Call("forget", entry.xid, (entry.xid,)))
         elif entry.state is not State.FORGETTING:
             self._alarm("UNEXPECTED_MESSAGE", entry.xid, "FORGET for a branch without a heuristic")
@@ -472,15 +434,15 @@ class Machine:
 
     # Helpers for the rules above.
 
-    def _coordinator(self, lineage: UUID) -> _Coordinator:
-        return self._known.setdefault(lineage, _Coordinator())
+    def _coordinator(self, lineage: UUID) -> Coordinator:
+        return self._known.setdefault(lineage, Coordinator())
 
     def _insert(self, kept: Kept) -> None:
         assert kept.xid not in self._branches, f"a branch is inserted while it is unknown: {kept.xid}"
-        self._branches[kept.xid] = _Entry(kept.xid, kept.transaction_id, kept.state, kept.operation, by_hand=kept.by_hand)
+        self._branches[kept.xid] = Entry(kept.xid, kept.transaction_id, kept.state, kept.operation, by_hand=kept.by_hand)
         self._attempts.setdefault(kept.transaction_id, set()).add(kept.xid)
 
-    def _remove(self, xid: Xid) -> _Entry:
+    def _remove(self, xid: Xid) -> Entry:
         entry = self._branches.pop(xid)
         self._waiting.discard(xid)
         attempts = self._attempts[entry.transaction_id]
@@ -489,7 +451,7 @@ class Machine:
             del self._attempts[entry.transaction_id]
         return entry
 
-    def _other_attempts(self, entry: _Entry) -> list[_Entry]:
+    def _other_attempts(self, entry: Entry) -> list[Entry]:
         return [self._branches[xid] for xid in sorted(self._attempts[entry.transaction_id]) if xid != entry.xid]
 
     def _wake(self, transaction_id: str) -> None:
@@ -498,7 +460,7 @@ class Machine:
             entry = self._remove(xid)
             self._prepare_unknown(Heard("prepare", xid, transaction_id, entry.operation, entry.traceparent))
 
-    def _entered(self, now: int, entry: _Entry, state: State | None = None) -> None:
+    def _entered(self, now: int, entry: Entry, state: State | None = None) -> None:
         """Enters a state, and schedules the in-doubt alarm, the next inquiry or report, or the tombstone's removal."""
         entry.state, entry.since = state or entry.state, now
         if entry.state is State.PREPARED:
@@ -513,10 +475,7 @@ class Machine:
         else:
             heapq.heappush(known.tombstones, (entry.xid.counter, entry.xid.seq, entry.xid))
 
-    def _leave_doubt(self, entry: _Entry, state: State) -> None:
-        entry.state, entry.ask_at, entry.deliveries, entry.is_recorded = state, -1, 0, False
-
-    def _speak(self, now: int, entry: _Entry) -> None:
+    def _speak(self, now: int, entry: Entry) -> None:
         """Sends the inquiry or the report of a branch, and schedules the next one."""
         if entry.state is State.HEURISTIC:
             self._say("report", entry.xid, entry.by_hand)
@@ -524,20 +483,12 @@ class Machine:
             self._say("inquiry", entry.xid)
         self._ask_later(now, entry)
 
-    def _ask_later(self, now: int, entry: _Entry) -> None:
+    def _ask_later(self, now: int, entry: Entry) -> None:
         if self.session is not None:
-            failures = _SLOWEST if entry.is_recorded else entry.deliveries
+            failures = SLOWEST if entry.is_recorded else entry.deliveries
             entry.ask_at = now + pause_ms(entry.xid.to_bytes(), failures, RETRY_BASE_MS, RETRY_CAP_MS)
             entry.deliveries += not entry.is_recorded
             heapq.heappush(self._timers, (entry.ask_at, entry.xid, "ask"))
-
-    def _is_armed(self, timer: tuple[int, Xid, str]) -> bool:
-        """Whether a timer still applies. Stale timers stay in the heap until they reach its top."""
-        at, xid, what = timer
-        entry = self._branches.get(xid)
-        if entry is None:
-            return False
-        return entry.ask_at == at if what == "ask" else entry.state is State.PREPARED
 
     def _say(self, kind: str, xid: Xid, value: Vote | No | Decision | None = None) -> None:
         if self.session is not None:
@@ -545,9 +496,3 @@ class Machine:
 
     def _alarm(self, code: str, xid: Xid | None, detail: str) -> None:
         self.effects.append(Alarm(code, xid, detail))
-
-
-def pause_ms(about: bytes, failures: int, base_ms: int, cap_ms: int) -> int:
-    """The pause after `failures` failures: doubled each time up to the cap, minus a jitter of up to a quarter."""
-    full = min(base_ms << min(failures, _SLOWEST), cap_ms)
-    return full - zlib.crc32(about + failures.to_bytes(8, "big")) % (full // 4 + 1)

@@ -6,7 +6,7 @@ import math
 import socket
 import threading
 import time
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
@@ -14,7 +14,8 @@ from typing import Any, NamedTuple
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block
 
 from .._drivers import Answer, Driver, PostgresDriver, Status
-from ..errors import Aborted, Error, Misuse, SetupError, Unknown, marked
+from ..errors import Aborted, Error, Unknown, marked
+from .branch_errors import BranchErrors
 from .failures import Failures, code_of
 from .formats import XaId, new_number
 from .notifications import Notifications
@@ -41,7 +42,7 @@ class Claim(NamedTuple):
     lock_timeout: float
 
 
-class Branch(ABC):
+class Branch(BranchErrors):
     """One database transaction on one borrowed connection."""
 
     is_blank = False
@@ -86,14 +87,14 @@ class Branch(ABC):
         assert self.state.whole
         return self.state.whole.xa_id(self.name, self.number)
 
-    def foresee(self, first: object) -> None:  # noqa: B027
+    def foresee(self, first: object) -> None:
         """Comes before `open`, if the statement or the `Claim` is known that will certainly follow it."""
 
     @abstractmethod
     async def open(self) -> None:
         """Starts the database transaction."""
 
-    async def announce(self) -> None:  # noqa: B027
+    async def announce(self) -> None:
         """Lowers the session's timeouts, and lets the agent recognise the session of a global transaction."""
 
     @abstractmethod
@@ -133,19 +134,15 @@ class Branch(ABC):
     async def roll_back_open(self) -> None:
         """Rolls back a branch that is not prepared."""
 
-    async def roll_back_prepared(self) -> None:  # noqa: B027
+    async def roll_back_prepared(self) -> None:
         """Rolls back the prepared branch, if it exists. Any connection to the database can."""
 
-    async def restore(self) -> None:  # noqa: B027
+    async def restore(self) -> None:
         """Restores the session's settings. It raises if the connection cannot be used again."""
 
     @abstractmethod
     def is_server_error(self, error: BaseException) -> bool:
         """Whether the server sent it."""
-
-    @abstractmethod
-    def explain(self, error: BaseException) -> Error | None:
-        """What a driver's error from the application's own statement means for the transaction, if anything."""
 
     def is_driver_error(self, error: BaseException) -> bool:
         """Whether this branch's driver raised it."""
@@ -166,22 +163,22 @@ class Branch(ABC):
             lost = Aborted("CONNECTION_LOST", f"the connection to {self.name} is closed")
             raise self.state.fail(marked(lost, "DATABASE_UNREACHABLE"))
 
-    def check_statement(self, query: object) -> None:  # noqa: B027
+    def check_statement(self, query: object) -> None:
         """Raises if a statement would end the database transaction, and the server would not refuse it."""
 
-    def expect(self, query: object, values: object = None) -> None:  # noqa: B027
+    def expect(self, query: object, values: object = None) -> None:
         """Learns the application's next statement. None stands for statements that the library cannot read."""
 
-    def expose(self) -> None:  # noqa: B027
+    def expose(self) -> None:
         """Comes before the application gets an object of the driver through which it could end the transaction unseen."""
 
-    def saw_savepoint(self) -> None:  # noqa: B027
+    def saw_savepoint(self) -> None:
         """Learns of a savepoint that the driver sets by itself."""
 
-    async def check_late_mark(self) -> None:  # noqa: B027
+    async def check_late_mark(self) -> None:
         """Comes before a savepoint. It raises if the transaction has ended unseen, which a repeated mark would hide."""
 
-    def saw_rollback(self) -> None:  # noqa: B027
+    def saw_rollback(self) -> None:
         """Learns of a rollback to a savepoint, which may undo the announcement."""
 
     def _wanted(self) -> tuple[bool, bool]:
@@ -284,7 +281,7 @@ class Branch(ABC):
         with self._about_settings():
             return await self.run_own(sql)
 
-    async def run_triggers(self, names: str) -> None:  # noqa: B027
+    async def run_triggers(self, names: str) -> None:
         """Runs deferred triggers of PostgreSQL now, and raises what the commit would."""
 
     async def write_settings(self, server: Server, settings: Settings, is_local: bool = True) -> None:
@@ -402,27 +399,6 @@ class Branch(ABC):
         """Whether a statement is running, or has yet to be awaited."""
         return bool(self._users or self._unfinished or self.is_reserved)
 
-    def refuse(self, what: str) -> Misuse:
-        """The error for a call that would end the database transaction."""
-        why = f"the application called {what} on {self.name}; remove that call, because the end of the block commits"
-        return self.state.fail(Misuse("ENDED_BY_APPLICATION", why))
-
-    def would_end(self, keyword: str) -> Misuse:
-        """The error for a statement that would end the database transaction."""
-        why = f"{keyword} would end the transaction in {self.name} alone, and was not sent"
-        return self.state.fail(Misuse("ENDED_BY_APPLICATION", f"{why}; remove it, because the end of the block commits"))
-
-    def ended_by_application(self, other_cause: str = "") -> Misuse:
-        """The error for such a statement that has reached the server."""
-        why = f"the application ran COMMIT or ROLLBACK in {self.name}{other_cause}"
-        so = "so a part of its work may have taken effect there; remove that statement"
-        return self.state.took_effect("ENDED_BY_APPLICATION", f"{why}, {so}")
-
-    def database_error(self, said: str) -> Aborted:
-        """The error for one of the library's statements that has failed for no known reason."""
-        error = Aborted("DATABASE_ERROR", f"{self.name}: {said}")
-        return marked(error, "DATABASE_UNREACHABLE") if self.driver.is_closed() else error
-
     def rolled_back(self) -> None:
         """Stands in for `rollback()`. It does not raise, because the error that matters is mostly on its way up."""
         why = f"the application or its session called rollback() on {self.name}; to undo a part, use tx.nested()"
@@ -439,30 +415,6 @@ class Branch(ABC):
 
         self.driver.hook("commit", commit)
         self.driver.hook("rollback", rollback_async if self.is_async else self.rolled_back)
-
-    def in_transaction_already(self) -> SetupError:
-        """The error for a connection that cannot start a branch."""
-        self.is_cut = True
-        why = f"the connection to {self.name} came with an open transaction; commit after setting it up, and do not share it"
-        return SetupError("IN_TRANSACTION", why)
-
-    def not_allowed(self, said: object, grants: str) -> SetupError:
-        """The error for a role that may not use the agent's tables."""
-        why = f"the application's current role lacks a right in {self.name} ({said})"
-        return SetupError("NOT_ALLOWED", f"{why}; with its name for app, run: {grants}")
-
-    def wrong_database(self) -> SetupError:
-        """The error for a database that lacks the agent's identity."""
-        why = f"the connections for {self.name} lead to another database than its agent's; give both the same database"
-        return SetupError("WRONG_DATABASE", why)
-
-    def swallowed(self, cause: BaseException | None) -> Error:
-        """The error for a failed statement that did not end the block."""
-        what = f"a statement in {self.name} failed{f' ({cause})' if cause else ''}, and the application went on"
-        error = self.explain(cause) if cause else None
-        error = error or Aborted("STATEMENT_FAILED", f"{what}; let the error end the block of a transaction or a child")
-        error.__cause__ = cause
-        return error
 
     def cut(self) -> None:
         """Ends the connection, from any thread. Whoever waits on it gets an error, and the server rolls back."""
@@ -513,12 +465,6 @@ class Branch(ABC):
     def replace_lease(self, lease: Lease) -> None:
         """Takes another connection, after its own has been given back."""
         self.raw, self.driver, self.is_cut, self.lease = lease.raw, lease.driver, False, lease
-
-    def unconfirmed(self, why: object) -> Unknown:
-        """The error for a commit in one phase that got no answer."""
-        advice = f"without one, look for its changes in {self.name} once that session has ended there"
-        advice = f"The coordinator cannot tell. Repeat the work only under the same key; {advice}"
-        return Unknown("CONNECTION_LOST", f"{self.name} did not confirm the commit ({why}). {advice}")
 
     async def take_step(self, io: Waiter, step: Callable[[Branch], Awaitable[Any]]) -> Any:
         """Runs a step of the library, once nothing else uses the connection."""

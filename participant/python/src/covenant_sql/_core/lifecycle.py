@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import os
-import secrets
-import sys
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import Future
 from contextlib import suppress
 
 from covenant.v1 import types_pb2 as types
@@ -16,25 +13,23 @@ from covenant.v1.database_pb2 import Receipt
 from covenant.v1.transaction_pb2 import Branch as Operation
 
 import covenant_client as client
-from covenant_client.waiting import BLOCKING, Waiter, block
+from covenant_client.waiting import Waiter
 
 from ..errors import Aborted, AlreadyDone, Deadlock, Error, Heuristic, Misuse, SetupError, Unknown, causes_of, marked
+from .adding import Adding
 from .branch import Branch
 from .formats import (
     MAX_DURATION_MS,
     MAX_RECEIPT_CHARACTERS,
     read_context,
-    read_receipt,
     with_attestations,
     with_early,
     write_receipt,
 )
 from .inquiry import inquire
-from .opening import Opening
 from .outcome import half_done, how_to_ask, judge
 from .postgres import PostgresBranch
 from .recording import ACTIVE
-from .scope import Scope
 from .setup import Setup
 from .state import COMMITTED, PREPARED, ROLLED_BACK, UNKNOWN, log
 from .steps import clean_up, run_steps
@@ -52,7 +47,7 @@ BEFORE_TRANSACTION: list[Callable[[], None]] = []
 """What frameworks do at the begin of every transaction."""
 
 
-class Core(Opening):
+class Core(Adding):
     """A transaction that began here, or a called service's part of one."""
 
     def __init__(
@@ -65,12 +60,9 @@ class Core(Opening):
         trace: types.TraceContext | None,
     ) -> None:
         super().__init__(setup, id, timeout, lock_timeout)
-        self.key, self._trace, self._work = key, trace, Work()
+        self.key, self._trace = key, trace
         self.pending: tuple[str, ...] = ()
         self.receipt = self._child = ""
-        self.open_calls: dict[str, tuple[Scope, str]] = {}
-        """Who began each call, and its target."""
-        self._has_called = self._has_failed_call = False
         self._sent: tuple[str, ...] = ()
         """The databases and participants that Execute named. It is empty if no send can have run."""
         self._named_log: str | None = None
@@ -127,80 +119,6 @@ class Core(Opening):
         if left_ms <= 0:
             raise self.state.too_late()
         self.state.has_ended = False
-
-    def _add(self, handle: Scope, add: Callable[[Work], None]) -> Scope:
-        with self.failing():
-            self.state.scope_of(handle)
-            # An event loop must not wait here, and nothing takes effect before the next await of the library.
-            if not self.setup.for_asyncio:
-                block(self.become_global(BLOCKING))
-            with self.state.lock:
-                scope, self._must_become_global = self.state.scope_of(handle), True
-                self._work.add_for(scope, add)
-                return scope
-
-    def emit(self, handle: Scope, event: types.Event) -> None:
-        """Adds an event."""
-        self._add(handle, lambda work: work.add_events([event])).events += 1
-
-    def operation(self, handle: Scope, participant: str, operation: bytes) -> None:
-        """Adds the operation for a participant that is not a database."""
-        with self.failing():
-            if participant in self.setup.sources:
-                raise ValueError(f"{participant} is a database, which takes no operation; use its connection")
-        self._add(handle, lambda work: work.add_operation(participant, operation)).participants.add(participant)
-
-    async def open_call(self, io: Waiter, handle: Scope, target: str) -> tuple[str, str]:
-        """Begins a call to another service, and returns the child's name and the context."""
-        with self.failing():
-            whole, child = await self.become_global(io), secrets.token_hex(8)
-        with self.state.lock:
-            self.open_calls[child] = self.state.scope_of(handle), str(target)
-            self._has_called = True
-        return child, whole.write_context(child)
-
-    def end_call(self, child: str, header: str | None, is_success: bool) -> None:
-        """Adds the receipt of a successful call, or releases that of a failed one. Only the first end of a call counts."""
-        whole, read = self.state.whole, read_receipt(header or "")
-        assert whole
-        receipt = read if read and read.child == child else None
-        if self.state.is_test:
-            # A test's stand-in for a service gives no receipt.
-            receipt = Receipt()
-        with self.state.lock:
-            if child not in self.open_calls:
-                return
-            scope, target = self.open_calls.pop(child)
-            self._has_failed_call |= not is_success
-            if is_success and not self.state.has_ended and not scope.is_dropped():
-                if not receipt:
-                    what = "a receipt that is malformed or another call's" if header else "no receipt"
-                    way_out = "give it Covenant's middleware, and let proxies pass the header covenant-receipt"
-                    raise self.state.fail(Aborted("RECEIPT_MISSING", f"a service answered with {what}; {way_out}"))
-                try:
-                    self._work.add_for(scope, lambda work: work.add_receipt(receipt, whole))
-                except ValueError as error:
-                    raise self.state.fail(Aborted("RECEIPT_REFUSED", str(error))) from error
-                scope.add_call(target, receipt.tree)
-                return
-        if receipt and not self.state.is_test:
-            self.setup.release_receipt(whole, receipt)
-        if is_success:
-            self.state.scope_of(scope)
-
-    def has_dropped(self, child: str) -> bool:
-        """Whether a call has ended, or belongs to an aborted child."""
-        with self.state.lock:
-            return child not in self.open_calls or self.open_calls[child][0].is_dropped()
-
-    def release_dropped(self, since: int = sys.maxsize) -> list[Future[None]]:
-        """Forgets the work of aborted children and what was added `since` a mark, and releases their receipts."""
-        self._work, dropped = self._work.split(since)
-        return self.setup.release(self.state.whole, dropped) if self.state.whole else []
-
-    def mark(self) -> int:
-        """How many events, operations and receipts there are. A framework notes it at a savepoint of its own."""
-        return len(self._work.additions)
 
     async def end(self, io: Waiter, error: BaseException | None, leave: Callable[[], object] | None = None) -> None:
         """Commits or writes the receipt, or rolls back after the block's `error`. It raises if it has a better error.

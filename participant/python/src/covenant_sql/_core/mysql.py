@@ -7,34 +7,26 @@ shows this module every statement and every error of the connection.
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
-from .._drivers import Answer, MysqlDriver, as_text, settled
+from .._drivers import as_text, settled
 from ..errors import Conflict, Error, Misuse, SetupError, causes_of, marked
-from .branch import Branch, key_in_use
-from .formats import NO_LOG
+from .branch import key_in_use
+from .mysql_tables import DENIED, DUPLICATE, ELSEWHERE, MysqlTables
 from .mysql_timeouts import LOCK_TIMEOUTS, Timeouts
 from .statements import first_word, may_have_several_results, only_mysql_statement, without_mysql_literals
 from .temporary import Statements
 
 AGENT_TABLES = frozenset(f"covenant_{name}" for name in ("identity", "key", "mark", "proof", "session"))
 
-_DUPLICATE, _NO_TABLE, _NO_SCHEMA, _NOT_ROLLED_BACK = 1062, 1146, 1046, 1196
 _NO_SUCH_XID, _WRONG_XA_STATE, OUTSIDE_XA = 1397, 1399, 1400
-_CANCELLED, _READ_ONLY, _IS_NULL = 1317, 1792, 1048
+_CANCELLED, _NOT_ROLLED_BACK = 1317, 1196
 ENDING_CONFLICTS = (1020, 1213, 1613, 1614, 3101)
 """They roll back the whole branch, with its savepoints."""
-CONFLICTS, _DENIED = (1205, 3572, *ENDING_CONFLICTS), (1044, 1142, 1143)
-_DUPLICATES = (1022, _DUPLICATE, 1586)
-_ELSEWHERE = (_NO_TABLE, _NO_SCHEMA, _IS_NULL)
-"""The selected database is not the agent's."""
-_NOTED_ID = (
-    "/*M! @covenant_connection := GREATEST(CAST(IFNULL(@covenant_connection, 0) AS UNSIGNED), */ CONNECTION_ID() /*M! ) */"
-)
-"""Newer releases of MariaDB set CONNECTION_ID() to 0 at a detached XA PREPARE, so a variable keeps the id."""
-_OWN_ID = "/*M! GREATEST(@covenant_connection, */ CONNECTION_ID() /*M! ) */"
+CONFLICTS = (1205, 3572, *ENDING_CONFLICTS)
+_DUPLICATES = (1022, DUPLICATE, 1586)
 _GRANTS = (
     "GRANT SELECT ON covenant_identity TO app; GRANT INSERT ON covenant_proof TO app; "
     "GRANT SELECT, INSERT ON covenant_key TO app; GRANT SELECT, INSERT, DELETE ON covenant_session TO app"
@@ -49,8 +41,6 @@ _WRITES = re.compile(r"(?:INSERT|UPDATE|REPLACE)\b")
 _CHANGES = re.compile(r"(?:INSERT|UPDATE|REPLACE|DELETE)\b")
 _READS = re.compile(r"[(\s]*(?:SELECT|SHOW|DESC|DESCRIBE|EXPLAIN|RELEASE)\b")
 
-T = TypeVar("T")
-
 
 def _name_in(found: re.Match[str]) -> str:
     return (found[1] or found[2] or found[3]).lower()
@@ -63,16 +53,11 @@ class _Savepoint(NamedTuple):
     has_session_row: bool
 
 
-class MysqlBranch(Branch):
+class MysqlBranch(MysqlTables):
     """An XA transaction, and the `Watcher` of its driver."""
 
-    driver: MysqlDriver
-    _is_started = _is_own = _is_trying = _has_session_row = _is_read_only = False
-    _has_fences: bool | None = None
-    """It is None until they were tried."""
+    _is_started = _is_trying = False
     _is_serializable: bool | None = None
-    _home = ""
-    """The database with the agent's tables, once that is known not to be the selected one."""
     _sql = ""
     """The application's last statement."""
     _has_earlier_answer = False
@@ -84,23 +69,6 @@ class MysqlBranch(Branch):
     _statements: Statements
     _timeouts: Timeouts
 
-    async def run_own(self, sql: str) -> Answer:
-        await self._before_use(sql)
-        self._is_own = True
-        try:
-            return await self.driver.run(sql)
-        finally:
-            self._is_own = False
-
-    async def _run_all(self, statements: Sequence[str]) -> Answer:
-        """Stops at a failure, and has the warnings of the last one. Only MariaDB takes several from every driver."""
-        if len(statements) > 1 and self.driver.is_mariadb():
-            statements = [f"BEGIN NOT ATOMIC {'; '.join(statements)}; END"]
-        answer = Answer()
-        for statement in statements:
-            answer = await self.run_own(statement)
-        return answer
-
     @contextmanager
     def _own(self) -> Iterator[None]:
         """Surrounds the library's statements, and says what their failure means."""
@@ -108,26 +76,6 @@ class MysqlBranch(Branch):
             yield
         except self.driver.errors as error:
             raise self._explain_own(error) from error
-
-    def _table(self, name: str) -> str:
-        return f"`{self._home.replace('`', '``')}`.covenant_{name}" if self._home else f"covenant_{name}"
-
-    def _if_matching(self, text: str) -> str:
-        """An expression with this text. In another database it is NULL, which no column takes."""
-        database = f"X'{self._home.encode().hex()}'" if self._home else "DATABASE()"
-        matches = f" WHERE LEFT(SHA2(CONCAT(seed, {database}), 256), 32) = '{self.identity}'" if self.identity else ""
-        return f"(SELECT '{text}' FROM {self._table('identity')}{matches})"
-
-    async def _at_home(self, step: Callable[[], Awaitable[T]]) -> T:
-        """Runs a step on the agent's tables. If a tenant's database is selected, it runs it again in that of the pool."""
-        try:
-            return await step()
-        except self.driver.errors as error:
-            home = self.lease.database() if self.lease else ""
-            if home in ("", self._home) or self.driver.number(error) not in (*_ELSEWHERE, *_DENIED):
-                raise
-            self._home = home
-        return await step()
 
     async def open(self) -> None:
         self._savepoints, self._timeouts, self._statements = {}, Timeouts("branch"), Statements()
@@ -144,9 +92,6 @@ class MysqlBranch(Branch):
         await self.run_own(f"XA START {self.xa_id.for_mysql()}")
         self.is_open = self._is_started = True
 
-    def _lacks_session_row(self) -> bool:
-        return self.state.is_coordinated and not (self._has_session_row or self._is_read_only)
-
     def count_if_writer(self, is_commit: bool = False) -> None:
         # A read-only branch cannot insert that row. One that only reads counts at the commit, which may never come.
         if self._has_session_row and self.is_touched and (is_commit or _CHANGES.match(first_word(self._sql))):
@@ -161,47 +106,6 @@ class MysqlBranch(Branch):
         lowering = self._timeouts.lowering({**locks, "wait_timeout": left_s})
         with self._own():
             await (self._insert_session_row(*lowering) if self._lacks_session_row() else self._run_all(lowering))
-
-    async def _insert_session_row(self, *before: str) -> None:
-        """By this row, the agent finds the transaction of a session that waits for a lock or holds one."""
-        try:
-            row = f"VALUES ({_NOTED_ID}, '{self.xa_id}')"
-            await self._at_home(lambda: self._run_all([*before, f"INSERT INTO {self._table('session')} {row}"]))
-        except self.driver.errors as error:
-            if self.driver.number(error) not in (_READ_ONLY, _DUPLICATE):
-                raise
-            self._is_read_only = self.driver.number(error) == _READ_ONLY
-        self._has_session_row = not self._is_read_only
-
-    async def _fence(self) -> None:
-        """Comes before a savepoint that may later undo the session's row.
-
-        MySQL then locks the gap where that row was, which would stop other sessions. Two rows around it keep the gap small.
-        """
-        may_become_global = self.state.whole and self.state.whole.log != NO_LOG
-        if may_become_global and self._has_fences is None and not (self._has_session_row or self.driver.is_mariadb()):
-            self._has_fences = False
-            # A transaction in one database needs neither the table nor the right to write.
-            with suppress(*self.driver.errors):
-                rows = ", ".join(f"(CONNECTION_ID(), '{id}')" for id in self._fence_ids())
-                await self._at_home(lambda: self.run_own(f"INSERT INTO {self._table('session')} VALUES {rows}"))
-                self._has_fences = True
-
-    async def _before_use(self, sql: str) -> None:
-        """Its rows must be deleted where they are, also after the application has selected a tenant's database."""
-        if (self._has_fences or self._has_session_row) and not self._home and first_word(sql) == "USE":
-            self._home = as_text((await self.run_own("SELECT DATABASE()")).rows[0][0])
-
-    def _fence_ids(self) -> list[str]:
-        """They differ for each branch, because a prepared one keeps its rows locked while its connection serves others."""
-        return [f"{str(self.xa_id)[:-1]}!", f"{self.xa_id}~"]
-
-    def _deleting_session_rows(self) -> list[str]:
-        # MySQL would check the rights on an alias in the selected database.
-        target = "{0} FROM {0}".format(self._table("session"))
-        # For a list of ids, MySQL scans the connection's rows and locks the gaps between them.
-        ids = self._fence_ids() * bool(self._has_fences) + [str(self.xa_id)] * self._has_session_row
-        return [f"DELETE {target} FORCE INDEX (PRIMARY) WHERE connection_id = {_OWN_ID} AND xa_id = '{id}'" for id in ids]
 
     async def before_query(self, sql: str) -> str | None:
         if self._is_own:
@@ -345,7 +249,7 @@ class MysqlBranch(Branch):
             )
             return None
         except self.driver.errors as error:
-            if self.driver.number(error) != _DUPLICATE:
+            if self.driver.number(error) != DUPLICATE:
                 raise
         # The failed INSERT holds a shared lock on the row, so it is still there.
         found = await self.run_own(f"SELECT transaction_id FROM {table} WHERE `key` = {key} LOCK IN SHARE MODE")
@@ -516,9 +420,9 @@ class MysqlBranch(Branch):
         return None
 
     def _explain_own(self, error: Exception) -> Error:
-        if (number := self.driver.number(error)) in _ELSEWHERE:
+        if (number := self.driver.number(error)) in ELSEWHERE:
             return self.wrong_database()
-        if number in _DENIED:
+        if number in DENIED:
             return self.not_allowed(error, _GRANTS)
         if number == _WRONG_XA_STATE:
             # The library sends nothing that commits by itself, so the server has rolled the branch back.

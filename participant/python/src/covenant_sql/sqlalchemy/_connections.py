@@ -7,36 +7,32 @@ execution options and events, works as usual, although all connections of a tran
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Protocol
 from weakref import WeakSet
 
 from sqlalchemy.engine import Dialect, Engine
-from sqlalchemy.pool import SingletonThreadPool, StaticPool
 
 from .._core.branch import Branch
 from .._core.current import enclosing, is_outside_on_purpose
-from .._core.failures import code_of_connecting
 from .._core.lifecycle import Core
-from .._core.locked import holds_table_locks
 from .._core.scope import Scope
 from .._core.settings import other_settings
 from .._core.sharing import Sharing
-from .._core.sources import Lease
 from .._core.state import log
 from .._core.timing import Timing
 from .._drivers import PostgresDriver, Status
 from .._fastapi.requests import Holder, note_unfinished
 from ..errors import Aborted, Error, Misuse, marked
+from ._checkout import Checkout
 from ._cursors import Cursor
 from ._direct import Direct
 from ._engines import GIVEN, can_wait_here, current_core, name_in, scope_in, wait
 from ._errors import as_driver_error, began_earlier, fail_discarded, in_other_block
 from ._lent import Lent
 from ._pool_hooks import has_room
-from ._seats import Seating
-from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, Query, Trace, trace_of
+from ._statements import MYSQL, Query, Trace, trace_of
 
 _ONLY_LOOKED_AT = frozenset(
     ("closed", "broken", "info", "record_info", "is_detached", "open", "autocommit", "get_autocommit")
@@ -88,29 +84,22 @@ def is_elsewhere(core: Core) -> bool:
     return bool((entry := enclosing()) and entry.state is not core.state and (entry.is_open() or not entry.state))
 
 
-class Router:
+class Router(Checkout):
     """Stands in for a connection of the pool. It lends that to the branch, unless the database has a branch already."""
 
     def __init__(self, engine: Engine, user: User | None) -> None:
-        self._engine, self._user, self._given = engine, user, GIVEN[engine.dialect]
-        self.dialect = engine.dialect
-        self.seating = Seating(engine)
-        self._own: Any = None
+        super().__init__(engine)
+        self._user = user
         self._branch: Branch | None = None
         self._core: Core | None = None
-        self._is_lent = self._is_closed = self._is_configuring = False
-        self._trace = Trace.NOTHING
-        """What its statements outside any branch have left in its own connection."""
         self._written: set[Scope] = set()
         """Where it has changed a branch since its last `commit()`."""
         self._writes = 0
         self._savepoints: dict[str, tuple[str, Core, Scope, int, set[Scope]]] = {}
         self._notes: dict[str, dict[Any, Any]] = {}
         """Its `info` and `record_info`, if it could get no connection for them."""
-        self._options: dict[str, Any] = {}
-        self._settings: list[Callable[[], None]] = []
         self._joins = bool(user or self._given.manager)
-        self._is_enclosing = self._is_adopted = False
+        self._is_adopted = False
         self._peers: WeakSet[Router] | None = None
         """The other connections of a session, if the application itself has begun the transactions of all."""
         self._has_just_ended = False
@@ -126,17 +115,6 @@ class Router:
             elif has_room(engine):
                 self._checked_out()
 
-    def _checked_out(self) -> Any:
-        if self._own is None:
-            try:
-                self._own = self._engine.pool.connect()
-            except Exception as error:
-                self._report(code_of_connecting(error))
-                raise
-            for setting in self._settings:
-                self._set(setting)
-        return self._own
-
     def _report(self, code: str) -> None:
         """A session connects before it has a branch, and perhaps before it has begun its own transaction."""
         if self._joins and (core := current_core(self.dialect)):
@@ -144,65 +122,9 @@ class Router:
         elif self._user and self._given.manager:
             self._given.manager._setup.failures.report(self._given.name, code)
 
-    def configure(self, options: Any, setting: Callable[[], None]) -> None:
-        """Applies options such as the isolation level to its own connection, and never to an open branch."""
-        if self._is_lent and options.keys() - {"logging_token"}:
-            raise self._options_too_late()
-        self._options.update(options)
-        self._settings.append(setting)
-        if self._own is not None:
-            self._set(setting)
-
-    def _set(self, setting: Callable[[], None]) -> None:
-        self._is_configuring = True
-        try:
-            setting()
-        finally:
-            self._is_configuring = False
-
-    def _options_too_late(self) -> Misuse:
-        why = f"the transaction has begun in {self._given.name} with other options, such as its isolation level"
-        return Misuse("OTHER_OPTIONS", f"{why}; set them on the engine, or before the transaction's first statement there")
-
-    def level(self) -> str:
-        """Its isolation level."""
-        level = self._options.get("isolation_level") or self.dialect.default_isolation_level
-        return str(level).replace("_", " ").upper()
-
-    def database(self) -> str:
-        """That of its URL."""
-        return self._engine.url.database or ""
-
-    def is_autocommit(self) -> bool:
-        """Whether the application has asked that each statement commit by itself."""
-        if "isolation_level" in self._options or self._own is None or self._is_lent:
-            return self.level() == "AUTOCOMMIT"
-        if self.dialect.name == "sqlite":
-            return self._own.dbapi_connection.isolation_level is None
-        asked = getattr(self._own.driver_connection, "get_autocommit", None)
-        return bool(asked() if asked else self._own.dbapi_connection.autocommit)
-
-    def is_begun_manually(self, statement: object) -> bool:
-        """Whether the application sends BEGIN itself, as SQLAlchemy's manual advises for SQLite."""
-        is_begin = isinstance(statement, str) and statement.lstrip().upper().startswith("BEGIN")
-        return self.dialect.name == "sqlite" and (is_begin or bool(self._checked_out().driver_connection.in_transaction))
-
     def use_for_session(self, is_enclosing: bool) -> None:
         """A session in a block is bound to it. In test mode, the test's own transaction may enclose the branch."""
         self._joins, self._is_enclosing = True, is_enclosing
-
-    def is_everyones(self) -> bool:
-        """Whether the pool gives all sessions one connection to SQLite, as it must for a database in memory."""
-        return self.dialect.name == "sqlite" and isinstance(self._engine.pool, StaticPool | SingletonThreadPool)
-
-    def has_table_locks(self) -> bool:
-        """Whether its own connection holds locks of MySQL's LOCK TABLES."""
-        if self._own is None or not self._own.info.get(MAY_HAVE_TABLE_LOCKS):
-            return False
-        driver = Lease(self._own.driver_connection).driver
-        holds: bool = wait(driver.is_async, lambda _: holds_table_locks(driver))
-        self._own.info[MAY_HAVE_TABLE_LOCKS] = holds
-        return holds
 
     def is_free(self) -> bool:
         """Whether neither a session nor a block ends its transaction."""
@@ -218,18 +140,6 @@ class Router:
         self._joins = True
         for other in others:
             self._peers, other._peers = WeakSet([*(self._peers or ()), other]), WeakSet([*(other._peers or ()), self])
-
-    def commits_apart(self) -> Misuse:
-        """The error for a session's changes that only this connection's own transaction could commit."""
-        why = f"the connection to {self._given.name} has its own transaction, so the session's work cannot commit together"
-        ways_out = "do all of it in `with covenant.transaction()`, or in `with covenant_sql.outside()` to commit separately"
-        return Misuse("BEGAN_EARLIER", f"{why}; {ways_out}")
-
-    def has_earlier_work(self) -> bool:
-        """Whether something would be lost or weakened if its transaction outside the branch ended now."""
-        has_snapshot = self.dialect.name == "postgresql" or self.level() == "SERIALIZABLE"
-        is_strict = has_snapshot and self.level() in ("REPEATABLE READ", "SERIALIZABLE")
-        return self._trace > (Trace.NOTHING if is_strict else Trace.READS) and not self._is_enclosing
 
     def has_written(self) -> bool:
         """Whether it has changes that neither `commit()` nor `rollback()` has ended."""
@@ -493,11 +403,6 @@ class Router:
         core = current_core(self.dialect) if self._own is None and not self._branch else None
         return bool(core and name_in(core, self.dialect) in core.branches and not has_room(self._engine))
 
-    @property
-    def is_valid(self) -> bool:
-        """As the pool's connection."""
-        return not self._is_closed and (self._own is None or bool(self._own.is_valid))
-
     def commit(self) -> None:
         """In a block, it only says that the work is meant to stay."""
         if self._user:
@@ -569,14 +474,6 @@ class Router:
         """Returns its idle connection, for which the claim of a key might otherwise wait in a full pool."""
         if self._user is user and not self._is_lent:
             self._release()
-
-    def _release(self, was_reset: bool = False) -> None:
-        own, self._own = self._own, None
-        if own is not None:
-            try:
-                self.seating.give_back(own if own.is_valid else None)
-            finally:
-                own._close_special(transaction_reset=was_reset)
 
     def invalidate(self, e: BaseException | None = None, soft: bool = False) -> None:
         """The connection has broken, or a statement on it was interrupted."""
