@@ -148,8 +148,8 @@ with concurrent.futures.ThreadPoolExecutor() as threads, covenant.transaction() 
     print("inherited", file=sys.stderr)
     assert [threads.submit(covenant.current).result() for _ in range(2)] == [tx] * 2
 """
-    mark, warning = run(program).stderr.splitlines()
-    assert mark == "inherited" and "follow_threads=False" in warning
+    printed, warning = run(program).stderr.splitlines()
+    assert printed == "inherited" and "follow_threads=False" in warning
 
 
 def test_the_refusals_of_the_deprecated_rule_name_the_option() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TypeVar
 
 E = TypeVar("E", bound=BaseException)
-_MARK = "_covenant_result"
+_RESULT = "_covenant_result"
 _MAX_CAUSES = 16
 
 
@@ -77,7 +77,7 @@ class SetupError(Error):
 
 def marked(error: E, reason: str, effect: str = "nothing") -> E:
     """Gives any error a reason and an effect, without changing its type or its code."""
-    vars(error)[_MARK] = reason, effect
+    vars(error)[_RESULT] = reason, effect
     return error
 
 
@@ -93,8 +93,8 @@ def causes_of(error: BaseException) -> list[BaseException]:
 
 def _result_of(error: BaseException) -> tuple[str, str]:
     for cause in causes_of(error):
-        if mark := vars(cause).get(_MARK):
-            return mark[0], mark[1]
+        if result := vars(cause).get(_RESULT):
+            return result[0], result[1]
         if isinstance(cause, Error):
             return cause.code, cause._effect
     return "", "nothing"

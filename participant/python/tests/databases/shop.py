@@ -38,7 +38,7 @@ def engine_url(database: str) -> str:
 
 
 def engines() -> dict[str, sqlalchemy.Engine]:
-    """One connection each, so that a connection that is lost or spoiled shows in the next transaction."""
+    """One connection each, so that a connection that is lost or left unusable shows in the next transaction."""
     return {name: sqlalchemy.create_engine(engine_url(name), pool_size=1, max_overflow=0, pool_timeout=5) for name in BOTH}
 
 

@@ -1,4 +1,4 @@
-"""Bad input gets a clear error, takes no effect, and leaves nothing prepared and no connection spoiled."""
+"""Bad input gets a clear error, takes no effect, and leaves nothing prepared and no connection unusable."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ from django.test import override_settings
 
 from covenant_sql import Misuse, Unknown, effect_of, reason_of
 from covenant_sql.django import covenant
-from covenant_sql.django._marks import _warn_once
+from covenant_sql.django._rollback_flags import _warn_once
 
 from .django_shop import setup  # noqa: F401
 from .django_shop.models import ALIASES, Item, create
@@ -72,7 +72,7 @@ def test_a_marked_block_raises_if_it_takes_the_work_of_another_alias(first, seco
 
 
 @EITHER_FIRST
-def test_a_mark_belongs_to_the_block_of_its_alias(first, second):
+def test_a_rollback_flag_belongs_to_the_block_of_its_alias(first, second):
     with transaction.atomic(first):
         create(1)
         with transaction.atomic(first):
@@ -108,7 +108,7 @@ def marks_another_alias():
         (lambda: transaction.set_rollback(True), [], []),
     ],
 )
-def test_a_setting_shares_the_mark_and_its_absence_is_logged_where_it_matters(caplog, choice, work, if_shared, otherwise):
+def test_a_setting_shares_the_flag_and_its_absence_is_logged_where_it_matters(caplog, choice, work, if_shared, otherwise):
     _warn_once.cache_clear()
     with override_settings(COVENANT={"COORDINATOR": COORDINATOR, "SHARED_ROLLBACK": choice}):
         for _ in range(2):

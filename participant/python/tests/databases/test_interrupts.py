@@ -1,4 +1,4 @@
-"""asyncio works like blocking code, and neither a cancellation nor Ctrl-C spoils a pool or splits a transaction."""
+"""asyncio works like blocking code, and neither a cancellation nor Ctrl-C breaks a pool or splits a transaction."""
 
 from __future__ import annotations
 

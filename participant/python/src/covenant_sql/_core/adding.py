@@ -96,10 +96,10 @@ class Adding(Opening):
             return child not in self.open_calls or self.open_calls[child][0].is_dropped()
 
     def release_dropped(self, since: int = sys.maxsize) -> list[Future[None]]:
-        """Forgets the work of aborted children and what was added `since` a mark, and releases their receipts."""
+        """Forgets the work of aborted children and what was added `since` a position, and releases their receipts."""
         self._work, dropped = self._work.split(since)
         return self.setup.release(self.state.whole, dropped) if self.state.whole else []
 
-    def mark(self) -> int:
+    def position(self) -> int:
         """How many events, operations and receipts there are. A framework notes it at a savepoint of its own."""
         return len(self._work.additions)

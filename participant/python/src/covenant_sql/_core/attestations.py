@@ -14,7 +14,7 @@ from .formats import tag_of, write_attestation
 from .state import log
 
 REFUSAL_PAUSE_S = 60.0
-"""How long a database is not asked again after it has refused the marks."""
+"""How long a database is not asked again after it has refused to show the agent's low-water marks."""
 _SERVER = (
     "SELECT CASE WHEN pg_has_role(%s::oid, current_user, "
     "CASE WHEN current_setting('server_version_num')::int4 < 160000 THEN 'MEMBER' ELSE 'SET' END) "

@@ -175,8 +175,8 @@ class Branch(BranchErrors):
     def saw_savepoint(self) -> None:
         """Learns of a savepoint that the driver sets by itself."""
 
-    async def check_late_mark(self) -> None:
-        """Comes before a savepoint. It raises if the transaction has ended unseen, which a repeated mark would hide."""
+    async def check_late_open_flag(self) -> None:
+        """Comes before a savepoint. It raises if the transaction has ended unseen, which a new open flag would hide."""
 
     def saw_rollback(self) -> None:
         """Learns of a rollback to a savepoint, which may undo the announcement."""
@@ -430,7 +430,7 @@ class Branch(BranchErrors):
             return
         is_clean = False
         if self.open_blocks:
-            # The driver still counts itself inside them, and would spoil the next user's transaction.
+            # The driver still counts itself inside them, and would break the next user's transaction.
             self.cut()
         try:
             if self.is_open and not self.is_cut:

@@ -91,7 +91,7 @@ class Guarded:
                 block(self._branch.before_plain(query, values))
             elif name in ("__enter__", "__aenter__") and not hasattr(self._target, "execute"):
                 if not self._branch.is_async:
-                    block(self._branch.check_late_mark())
+                    block(self._branch.check_late_open_flag())
                 self._branch.open_blocks.add(self._target)
             elif not self._branch.has_snapshot and name not in _LOCKLESS_METHODS and not self._branch.is_async:
                 was_blank = self._branch.is_blank
@@ -126,7 +126,7 @@ class Guarded:
                 if self._branch.notifications:
                     await self._branch.notifications.note()
                 if name in ("__aenter__", "start"):
-                    await self._branch.check_late_mark()
+                    await self._branch.check_late_open_flag()
                 if name in _STATEMENT_METHODS:
                     await self._branch.before_plain(query, values)
                 elif name in ("__aenter__", "__anext__"):

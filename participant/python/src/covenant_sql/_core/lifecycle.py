@@ -143,7 +143,7 @@ class Core(Adding):
                 await self._clean_up(io, was_interrupted)
             finally:
                 if error:
-                    self._mark(error)
+                    self._note_effect(error)
                 if leave:
                     leave()
                 await self._tell_members(io)
@@ -166,7 +166,7 @@ class Core(Adding):
                 self.state.suspect_deadlock(was_cancelled=False)
             await self.raise_if_explained(io, error)
 
-    def _mark(self, error: BaseException) -> None:
+    def _note_effect(self, error: BaseException) -> None:
         """Makes an error that passes through say what has taken effect."""
         if partial := self.state.partial_effect:
             marked(error, partial.code, partial.effect)

@@ -33,7 +33,7 @@ _ROLLBACK = re.compile(r"\bROLLBACK\b", re.IGNORECASE)
 _SAVEPOINT = re.compile(r"\bSAVEPOINT\b", re.IGNORECASE)
 _RESET_ALL = re.compile(r"\bRESET\s+ALL\b", re.IGNORECASE)
 _NAME = f"CASE WHEN {_IS_OURS} THEN set_config('covenant.branch', %s, true) ELSE %s END"
-"""Gives a branch with the mark its name, which `prove` then checks."""
+"""Replaces the open flag, if it is set, by the branch's id, which `prove` then checks."""
 _PROVE_IF_WRITTEN = (
     f"SELECT covenant_agent.prove({_NAME}, %s, 'if written'), "
     "bool_or(l.mode = 'RowExclusiveLock' AND f.ftrelid IS NOT NULL), "
@@ -83,7 +83,7 @@ def _before_claim(lock_timeout: float) -> str:
 
 
 class PostgresBranch(Branch):
-    """A transaction. Its announcement sets a mark in covenant.branch, which shows that nobody else has ended it since."""
+    """A transaction. Its announcement sets the open flag, the local setting covenant.branch, which ends with it."""
 
     driver: PostgresDriver
     _last_error: BaseException | None = None
@@ -91,9 +91,9 @@ class PostgresBranch(Branch):
     """The application_name that shows that a rollback to an older savepoint has undone the announcement."""
     _has_late_timeouts = False
     """Such a rollback may undo its timeouts, and it has no label that would show that."""
-    _has_lock = _has_mark = _has_savepoint = _is_exposed = False
-    _is_mark_late = False
-    """Such a rollback may undo the mark. Any other is never set again, because that would hide the transaction's end."""
+    _has_lock = _has_open_flag = _has_savepoint = _is_exposed = False
+    _is_open_flag_late = False
+    """The open flag followed a savepoint, so a rollback may undo it. To set an earlier flag again would hide a COMMIT."""
     has_snapshot = False
     _claim_wait: float | None = None
     """The lock timeout of the claim for which `open` has got the session ready."""
@@ -148,7 +148,7 @@ class PostgresBranch(Branch):
             with self._own():
                 raise
         if announces:
-            self._announced, self._has_mark = wanted, True
+            self._announced, self._has_open_flag = wanted, True
         self.hook_commit_and_rollback()
 
     def adopt(self, has_written: bool) -> None:
@@ -176,12 +176,12 @@ class PostgresBranch(Branch):
     def saw_savepoint(self) -> None:
         self._has_savepoint, self.is_touched, self._early = True, True, None
 
-    async def check_late_mark(self) -> None:
-        if self._is_mark_late:
-            await self._check_mark()
+    async def check_late_open_flag(self) -> None:
+        if self._is_open_flag_late:
+            await self._check_open_flag()
 
-    async def _check_mark(self) -> None:
-        if not (self._has_mark and self._is_exposed and self.driver.status() is Status.IN_TRANSACTION):
+    async def _check_open_flag(self) -> None:
+        if not (self._has_open_flag and self._is_exposed and self.driver.status() is Status.IN_TRANSACTION):
             return
         try:
             with self._own():
@@ -195,7 +195,7 @@ class PostgresBranch(Branch):
             raise self.state.fail(self.ended_by_application())
 
     def saw_rollback(self) -> None:
-        self._has_mark &= not self._is_mark_late
+        self._has_open_flag &= not self._is_open_flag_late
         if self._has_late_timeouts:
             self._announced = False, False
 
@@ -203,15 +203,15 @@ class PostgresBranch(Branch):
         return self._name_before is not None and self.driver.parameter("application_name") == self._name_before
 
     def needs_announcement(self) -> bool:
-        lacks_mark = not self._has_mark and (self._is_exposed or any(self._announced))
-        is_due = lacks_mark or super().needs_announcement() or self._is_undone()
+        lacks_flag = not self._has_open_flag and (self._is_exposed or any(self._announced))
+        is_due = lacks_flag or super().needs_announcement() or self._is_undone()
         return is_due and not self.is_blank and self.driver.status() is Status.IN_TRANSACTION
 
     def _lacking(self) -> tuple[dict[str, str], dict[str, int]]:
         """The settings and the timeouts that the caller must send."""
         state, texts = self.state, {}
-        if not self._has_mark or (self._is_mark_late and self._is_undone()):
-            texts["covenant.branch"], self._is_mark_late = "open", self._has_savepoint
+        if not self._has_open_flag or (self._is_open_flag_late and self._is_undone()):
+            texts["covenant.branch"], self._is_open_flag_late = "open", self._has_savepoint
         if state.whole and state.is_coordinated:
             texts["application_name"] = label_of(state.whole)
         limits_s = dict.fromkeys(("statement_timeout", "idle_in_transaction_session_timeout"), state.left_s())
@@ -227,7 +227,7 @@ class PostgresBranch(Branch):
                 await self.driver.call(_selecting(texts, timeouts))
         if self.is_touched and self.driver.parameter("application_name") != before:
             self._name_before = before
-        self._has_mark, self._has_late_timeouts = True, self.is_touched and "application_name" not in texts
+        self._has_open_flag, self._has_late_timeouts = True, self.is_touched and "application_name" not in texts
 
     async def _set_locally(self, texts: Mapping[str, str], timeouts: Mapping[str, int]) -> None:
         """As `_selecting`, but it takes no snapshot. Before PostgreSQL 18, pg_stat_statements keeps each such text."""
@@ -263,7 +263,7 @@ class PostgresBranch(Branch):
                 await self.notifications.trace()
             for text in self._early:
                 await self.driver.run(text)
-        self._has_mark, self._announced = False, (False, False)
+        self._has_open_flag, self._announced = False, (False, False)
         return found
 
     async def write_settings(self, server: Server, settings: Settings, is_local: bool = True) -> None:
@@ -285,7 +285,7 @@ class PostgresBranch(Branch):
         return None if rows[0][0] is None else as_text(rows[0][0])
 
     async def begin_children(self, depths: Sequence[int]) -> None:
-        await self.check_late_mark()
+        await self.check_late_open_flag()
         self.saw_savepoint()
         await self._run_at_savepoint("; ".join(f"SAVEPOINT covenant_{depth}" for depth in depths))
 
@@ -374,7 +374,9 @@ class PostgresBranch(Branch):
     async def _commit(self) -> Commit:
         if isinstance(self.answer, BaseException):
             raise self.answer
-        check = f"SELECT current_setting('{_ENDED}') WHERE NOT {_IS_OURS}" if self._has_mark and not self.is_reader else ""
+        check = (
+            f"SELECT current_setting('{_ENDED}') WHERE NOT {_IS_OURS}" if self._has_open_flag and not self.is_reader else ""
+        )
         return self.answer or await self.driver.commit(check)
 
     async def commit_alone(self) -> None:
@@ -428,11 +430,11 @@ class PostgresBranch(Branch):
         self.is_touched = True
         if _ABOUT_SETTINGS.search(text := self.driver.text_of(query)):
             if _SAVEPOINT.search(text):
-                await self.check_late_mark()
+                await self.check_late_open_flag()
                 self._has_savepoint = True
             if _RESET_ALL.search(text):
-                await self._check_mark()
-                self._has_mark = False
+                await self._check_open_flag()
+                self._has_open_flag = False
             if _ROLLBACK.search(text):
                 self.saw_rollback()
 

@@ -118,11 +118,11 @@ def _scan(text: str, is_mysql: bool) -> tuple[Effect, frozenset[str], bool]:
         return Effect.LASTING if sets else Effect.NONE, frozenset(names), False
     word, has_function = first_word(text), "set_config" in (lower := text.lower()) or "current_setting" in lower
     is_command = ";" in text or word in ("SET", "RESET", "SHOW")
-    spans = _SETS.findall(text) if is_command else []
+    are_local = _SETS.findall(text) if is_command else []
     if has_call := has_function and _SET_CONFIG.search(text):
-        spans += _IS_LOCAL.findall(text)
-    effect = _effect_of(spans)
-    if not spans and not (has_call or word in ("CALL", "DO") or (word == "SELECT" and _CALLS.search(text))):
+        are_local += _IS_LOCAL.findall(text)
+    effect = _effect_of(are_local)
+    if not are_local and not (has_call or word in ("CALL", "DO") or (word == "SELECT" and _CALLS.search(text))):
         effect = Effect.NONE
     return effect, frozenset(_VARIABLE.findall(text.replace('"', "")) if is_command or has_function else ()), has_function
 

@@ -51,7 +51,7 @@ class _Rollback(Enum):
 
 
 class Seat:
-    """What one connection of the application would have if it shared nothing."""
+    """One connection of the application that shares a branch's session, with the settings that it would have alone."""
 
     def __init__(self, origin: Settings | None = None, carried: Settings | None = None) -> None:
         """`carried` takes the place of `origin` until the end of the transaction that it had begun before it joined."""
@@ -124,7 +124,7 @@ class Sharing:
         self._stale: _Rollback | None = None
         self.left = Seat()
         """What lasts on the connection that would have returned to the pool last."""
-        self.spoiled: dict[Effect, set[str]] = defaultdict(set)
+        self.changed_names: dict[Effect, set[str]] = defaultdict(set)
         """The settings that any seat has changed on the branch's connection."""
         self._local: dict[str, _Change] = {}
         """The last local change of each setting, for the warning about one that a statement lacks."""
@@ -133,7 +133,7 @@ class Sharing:
 
     def is_varied(self) -> bool:
         """Whether any setting has changed."""
-        return any(self.spoiled.values())
+        return any(self.changed_names.values())
 
     def seat_from_pool(self, origin: Settings | None = None, hooked: Container[str] = ()) -> Seat:
         """A seat that gets what the last one has left, as the next user of a connection does, unless a hook has set it."""
@@ -181,7 +181,7 @@ class Sharing:
         elif changed and self.current and not self._stale:
             change = pending or self._add_change(self.current, Effect.HIDDEN)
             change.values = changed
-            self.spoiled[change.effect].update(changed)
+            self.changed_names[change.effect].update(changed)
             if self._server.is_local(change.effect, change.text):
                 self._local |= dict.fromkeys(changed, change)
         elif pending and self.current and self.current.changes and self.current.changes[-1] is pending:
@@ -189,7 +189,7 @@ class Sharing:
         if self._stale and self.current:
             self.current.is_due = True
             # The rollback may have undone a function's change that is older than the first reading.
-            self.base |= {name: changed[name] for name in set(changed).difference(*self.spoiled.values())}
+            self.base |= {name: changed[name] for name in set(changed).difference(*self.changed_names.values())}
         self._actual, self._stale = now, None
 
     def _common(self) -> Settings:
@@ -242,7 +242,7 @@ class Sharing:
         if wrong or (effect and seat is not self.handle):
             await self._checks.before_change(seat.turn, self._own())
         if wrong and not seat.is_due:
-            self.spoiled[Effect.LASTING if self._server.is_mysql else Effect.LOCAL].update(wrong)
+            self.changed_names[Effect.LASTING if self._server.is_mysql else Effect.LOCAL].update(wrong)
             await self._branch.write_settings(self._server, wrong)
             self._checks.overwritten({name: self._actual.get(name) for name in wrong})
             self._actual = self._actual | wrong

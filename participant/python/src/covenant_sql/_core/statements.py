@@ -18,7 +18,7 @@ _IMPLICIT_COMMIT = re.compile(
     r"(?!\s+(?:(?:OR\s+REPLACE\s+)?TEMPORARY|PREPARE|FORMAT|SELECT|UPDATE|DELETE)\b))",
     re.IGNORECASE | re.DOTALL,
 )
-_COMMENT_MARK = re.compile(r"/\*|\*/")
+_COMMENT_DELIMITER = re.compile(r"/\*|\*/")
 
 
 def ending_in(text: str, has_escapes: bool = False) -> str | None:
@@ -91,10 +91,10 @@ def _statements(text: str, tokens: re.Pattern[str]) -> Iterator[list[str]]:
 
 def _end_of_comment(text: str, at: int) -> int:
     depth = 1
-    for mark in _COMMENT_MARK.finditer(text, at):
-        depth += 1 if mark[0] == "/*" else -1
+    for delimiter in _COMMENT_DELIMITER.finditer(text, at):
+        depth += 1 if delimiter[0] == "/*" else -1
         if not depth:
-            return mark.end()
+            return delimiter.end()
     return len(text)
 
 

@@ -1,7 +1,7 @@
 """Makes a backend of Django share its `atomic` blocks with the other aliases of its thread.
 
-Django's `Atomic` keeps its state in attributes of the alias's connection. While a span is open, every alias shows the
-attributes of the one that opened it. So `Atomic` and the ORM see a single connection, and keep their own rules.
+Django's `Atomic` keeps its state in attributes of the alias's connection. During a `ThreadTransaction`, every alias shows
+the attributes of the one that began it. So `Atomic` and the ORM see a single connection, and keep their own rules.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from . import _cursors, _raw
 from ._notes import Notes
 from ._outside import StandIn
 from ._settings import check_drivers, forget_test, name_of, note_alias, report_no_connection, transaction_for_block
-from ._span import Span, django_errors, slot_here
+from ._transaction import ThreadTransaction, django_errors, slot_here
 
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper as _Base
@@ -115,8 +115,8 @@ class CovenantMixin(_Base):
         _cursors.install()
         self.is_aside = False
         self.covenant_attributes = (vars(self).keys() - before) | vars(CovenantMixin).keys()
-        if self.slot.span and self.alias in connections.settings:
-            self.slot.span.levels.add(self.alias)
+        if self.slot.thread_tx and self.alias in connections.settings:
+            self.slot.thread_tx.levels.add(self.alias)
 
     @property
     def covenant_name(self) -> str:
@@ -148,9 +148,9 @@ class CovenantMixin(_Base):
             self._is_registered = getattr(vars(connections)["_connections"], self.alias, None) is self
         return self._is_registered and not self.is_aside
 
-    def span(self) -> Span | None:
-        """The open span, if this connection is subject to it."""
-        return span if not self.is_aside and (span := self.slot.active()) and self.takes_part() else None
+    def thread_tx(self) -> ThreadTransaction | None:
+        """The thread's open transaction, if this connection is subject to it."""
+        return thread_tx if not self.is_aside and (thread_tx := self.slot.active()) and self.takes_part() else None
 
     def is_in_test_case(self) -> bool:
         """Whether a `TestCase` has a transaction of its own on this connection."""
@@ -194,9 +194,9 @@ class CovenantMixin(_Base):
 
     def _join(self) -> None:
         # Django refuses the next statement anyway if the block must be rolled back.
-        if (span := self.span()) and not span.marks.is_set():
+        if (thread_tx := self.thread_tx()) and not thread_tx.rollback_flags.is_set():
             with django_errors():
-                span.join(self)
+                thread_tx.join(self)
 
     # The connection
 
@@ -206,25 +206,24 @@ class CovenantMixin(_Base):
 
         def join() -> bool:
             is_due = not self.branch and self.connection is raw and self._thread == threading.get_ident()
-            if span := is_due and self.span():
-                if any(one.raw is raw and one.lease for one in list(span.core.branches.values())):
+            if thread_tx := is_due and self.thread_tx():
+                if any(one.raw is raw and one.lease for one in list(thread_tx.core.branches.values())):
                     # The library's own statements are opening the branch.
                     return False
                 with django_errors():
-                    span.join(self)
+                    thread_tx.join(self)
             # Whoever counts as a user of the branch shows it the statement.
             if (branch := self.branch) and not branch.is_used():
-                if self.slot.span:
-                    self.slot.span.note_change(self.alias)
+                if self.slot.thread_tx:
+                    self.slot.thread_tx.note_change(self.alias)
                 branch.expose()
                 with django_errors():
                     block(branch.catch_up())
-            return bool(span)
+            return bool(thread_tx)
 
         _raw.watch(raw, join)
 
     def get_connection_params(self) -> dict[str, Any]:
-        """As in Django."""
         given = super().get_connection_params()
         if extensions := getattr(getattr(self, "Database", None), "extensions", None):
             base = given.get("connection_factory", extensions.connection)
@@ -232,15 +231,14 @@ class CovenantMixin(_Base):
         return given
 
     def check_settings(self) -> None:
-        """As in Django."""
         super().check_settings()
         if not self.settings_dict["AUTOCOMMIT"]:
             raise ImproperlyConfigured(f"Covenant needs AUTOCOMMIT for the alias {self.alias!r}; use atomic blocks instead.")
 
     def connect(self) -> None:
         """As in Django, which resets the attributes that other aliases may be using."""
-        span = self.span()
-        kept = {name: vars(self)[name] for name in _SHARED} if span and span.leader is self else {}
+        thread_tx = self.thread_tx()
+        kept = {name: vars(self)[name] for name in _SHARED} if thread_tx and thread_tx.leader is self else {}
         try:
             with self.aside():
                 super().connect()
@@ -274,16 +272,21 @@ class CovenantMixin(_Base):
 
     def close_if_unusable_or_obsolete(self) -> None:
         """As in Django. A request may begin inside its caller's transaction, which this alias has not joined yet."""
-        span = self.span()
-        with self.aside() if span and not (span.leader or self.branch) else nullcontext():
+        thread_tx = self.thread_tx()
+        with self.aside() if thread_tx and not (thread_tx.leader or self.branch) else nullcontext():
             super().close_if_unusable_or_obsolete()
 
     def close(self) -> None:
         """As in Django. If the alias has joined, the whole transaction fails."""
         self.validate_thread_sharing()
-        span, branch = self.span(), self.branch
-        is_shared = span and span.leader is self and self.in_atomic_block and span.loses_others(self.alias, is_whole=True)
-        if state := branch.state if branch else span.core.state if span and is_shared else None:
+        thread_tx, branch = self.thread_tx(), self.branch
+        is_shared = (
+            thread_tx
+            and thread_tx.leader is self
+            and self.in_atomic_block
+            and thread_tx.loses_others(self.alias, is_whole=True)
+        )
+        if state := branch.state if branch else thread_tx.core.state if thread_tx and is_shared else None:
             why = f"the connection of the alias {self.alias!r} was closed inside the transaction"
             state.fail(marked(Aborted("CONNECTION_LOST", why), "DATABASE_UNREACHABLE"))
         if branch:
@@ -292,11 +295,11 @@ class CovenantMixin(_Base):
             # Django would end the block without an exception.
             self.drop_connection()
             return
-        if span and self in span.manual and not self.in_atomic_block:
-            span.manual.remove(self)
-            if not span.manual:
-                span.close()
-        with nullcontext() if span and span.leader is self else self.aside():
+        if thread_tx and self in thread_tx.manual and not self.in_atomic_block:
+            thread_tx.manual.remove(self)
+            if not thread_tx.manual:
+                thread_tx.close()
+        with nullcontext() if thread_tx and thread_tx.leader is self else self.aside():
             super().close()
 
     def drop_connection(self) -> None:
@@ -308,41 +311,50 @@ class CovenantMixin(_Base):
 
     # The begin and the end
 
-    def _open_span(self) -> Span:
-        tx, span = transaction_for_block(), Span(self.slot, self)
-        span.begin(tx)
-        return span
+    def _begin_thread_tx(self) -> ThreadTransaction:
+        tx, thread_tx = transaction_for_block(), ThreadTransaction(self.slot, self)
+        thread_tx.begin(tx)
+        return thread_tx
 
     def _entered(self, atomic: Any) -> None:
-        span, blocks, alias = self.slot.span, vars(self)["atomic_blocks"], atomic.using or DEFAULT_DB_ALIAS
+        thread_tx, blocks, alias = self.slot.thread_tx, vars(self)["atomic_blocks"], atomic.using or DEFAULT_DB_ALIAS
         if not self.takes_part():
             return
         if atomic._from_testcase:
-            if span and len(blocks) == 1 and not span.manual:
-                span.close()
+            if thread_tx and len(blocks) == 1 and not thread_tx.manual:
+                thread_tx.close()
                 self._set_autocommit(False)  # type: ignore[attr-defined]
-        elif not span and self.is_in_test_case() and not self.needs_rollback:
+        elif not thread_tx and self.is_in_test_case() and not self.needs_rollback:
             # This would be the outermost block if there were no test.
-            span = self._open_span()
-            span.depth = len(blocks) - 1
-            span.boundary = self.savepoint_ids[-1] = self.savepoint_ids[-1] or _NO_SAVEPOINT
-        elif span and not (atomic.savepoint or span.marks.is_set()) and not span.has_block(alias, but_last=True):
+            thread_tx = self._begin_thread_tx()
+            thread_tx.depth = len(blocks) - 1
+            thread_tx.boundary = self.savepoint_ids[-1] = self.savepoint_ids[-1] or _NO_SAVEPOINT
+        elif (
+            thread_tx
+            and not (atomic.savepoint or thread_tx.rollback_flags.is_set())
+            and not thread_tx.has_block(alias, but_last=True)
+        ):
             # In Django this block is the alias's outermost one, and fails alone. Without the savepoint it fails all.
             with suppress(Error, CovenantError):
-                self.savepoint_ids[-1] = span.set_savepoint(None)
+                self.savepoint_ids[-1] = thread_tx.set_savepoint(None)
 
     def _leaving(self, atomic: Any) -> None:
-        span = self.slot.span
+        thread_tx = self.slot.thread_tx
         if atomic._from_testcase:
             forget_test()
-        elif span and span.leader is self and self.closed_in_transaction and len(self.atomic_blocks) == span.depth:
+        elif (
+            thread_tx
+            and thread_tx.leader is self
+            and self.closed_in_transaction
+            and len(self.atomic_blocks) == thread_tx.depth
+        ):
             # Django calls nothing else then.
-            span.close()
+            thread_tx.close()
 
     def get_autocommit(self) -> bool:
         """As in Django. An `atomic` block connects here, before it has a transaction."""
         try:
-            return not self.span() and super().get_autocommit()
+            return not self.thread_tx() and super().get_autocommit()
         except OperationalError as error:
             if self.takes_part():
                 report_no_connection(self.covenant_name, error)
@@ -350,119 +362,117 @@ class CovenantMixin(_Base):
 
     def set_autocommit(self, autocommit: bool, force_begin_transaction_with_broken_autocommit: bool = False) -> None:
         """As in Django. The outermost `atomic` block calls it too, and only that gives the second argument."""
-        span = self.span()
-        if not span and (autocommit or not self.takes_part()):
+        thread_tx = self.thread_tx()
+        if not thread_tx and (autocommit or not self.takes_part()):
             super().set_autocommit(autocommit, force_begin_transaction_with_broken_autocommit)
             return
         self.validate_no_atomic_block()
-        if span and autocommit:
-            self._resume_autocommit(span)
+        if thread_tx and autocommit:
+            self._resume_autocommit(thread_tx)
             return
         self.close_if_health_check_failed()
         self.ensure_connection()
         with debug_transaction(self, "BEGIN"):
-            span = span or self._open_span()
+            thread_tx = thread_tx or self._begin_thread_tx()
         self.autocommit = False
         if not force_begin_transaction_with_broken_autocommit:
-            span.manual.add(self)
+            thread_tx.manual.add(self)
 
-    def _resume_autocommit(self, span: Span) -> None:
-        if span.manual == {self} and span.branches():
-            if not all(isinstance(branch.driver, MysqlDriver) for branch in span.branches()):
+    def _resume_autocommit(self, thread_tx: ThreadTransaction) -> None:
+        if thread_tx.manual == {self} and thread_tx.branches():
+            if not all(isinstance(branch.driver, MysqlDriver) for branch in thread_tx.branches()):
                 raise TransactionManagementError("Call commit() or rollback() before you turn autocommit on again.")
             self.commit()
-        span.manual.discard(self)
+        thread_tx.manual.discard(self)
         self.autocommit = True
-        if not span.manual:
-            span.close()
-            self.run_on_commit, self.run_commit_hooks_on_set_autocommit_on = span.due, False
+        if not thread_tx.manual:
+            thread_tx.close()
+            self.run_on_commit, self.run_commit_hooks_on_set_autocommit_on = thread_tx.due, False
             try:
                 self.run_and_clear_commit_hooks()
             except Exception as error:
                 marked(error, "CALLBACK_FAILED", "partial")
                 raise
 
-    def _end(self, span: Span, statement: str) -> None:
+    def _end(self, thread_tx: ThreadTransaction, statement: str) -> None:
         try:
             with debug_transaction(self, statement):
-                span.end(commit=statement == "COMMIT")
+                thread_tx.end(commit=statement == "COMMIT")
         finally:
-            if span.manual and span.core.state.has_ended:
-                span.begin_next(transaction_for_block())
+            if thread_tx.manual and thread_tx.core.state.has_ended:
+                thread_tx.begin_next(transaction_for_block())
 
     def _commit(self) -> None:
         if not self._is_told:
-            self._end(span, "COMMIT") if (span := self.span()) else super()._commit()  # type: ignore[misc]
+            self._end(thread_tx, "COMMIT") if (thread_tx := self.thread_tx()) else super()._commit()  # type: ignore[misc]
 
     def _rollback(self) -> None:
         if not self._is_told:
-            self._end(span, "ROLLBACK") if (span := self.span()) else super()._rollback()  # type: ignore[misc]
+            self._end(thread_tx, "ROLLBACK") if (thread_tx := self.thread_tx()) else super()._rollback()  # type: ignore[misc]
 
     def on_commit(self, func: Callable[[], object], robust: bool = False) -> None:
         """As in Django. The callbacks of all aliases run after the global commit, in the order in which they came."""
-        if (span := self.span()) and self.in_atomic_block and callable(func):
-            span.on_commit(self, func, robust)
+        if (thread_tx := self.thread_tx()) and self.in_atomic_block and callable(func):
+            thread_tx.on_commit(self, func, robust)
         else:
             super().on_commit(func, robust)
 
     # Errors that the application has caught
 
     def _set_flag(self, name: str, value: Any) -> None:
-        if not (span := self.span()):
+        if not (thread_tx := self.thread_tx()):
             vars(self)[name] = value
         elif name == "needs_rollback" and value and not self.closed_in_transaction:
-            span.marks.after_error(self.alias, span.loses_others(self.alias))
-        elif name == "rollback_exc" and value and not span.has_block(self.alias):
-            # Django sets this directly after the mark, and only for work that would have run in autocommit mode.
-            span.marks.take_back()
+            thread_tx.rollback_flags.after_error(self.alias, thread_tx.loses_others(self.alias))
+        elif name == "rollback_exc" and value and not thread_tx.has_block(self.alias):
+            # Django sets this directly after the rollback flag, and only for work that would have run in autocommit mode.
+            thread_tx.rollback_flags.take_back()
         else:
-            span.flags[name] = value
+            thread_tx.flags[name] = value
 
     def get_rollback(self) -> bool:
-        """As in Django."""
-        return super().get_rollback() or bool((span := self.span()) and span.marks.is_set())
+        return super().get_rollback() or bool((thread_tx := self.thread_tx()) and thread_tx.rollback_flags.is_set())
 
     def set_rollback(self, rollback: bool) -> None:
         """As in Django, for all aliases."""
         super().set_rollback(rollback)
-        if span := self.span():
-            span.set_rollback(self.alias, rollback)
+        if thread_tx := self.thread_tx():
+            thread_tx.set_rollback(self.alias, rollback)
 
     def validate_no_broken_transaction(self) -> None:
-        """As in Django."""
         super().validate_no_broken_transaction()
-        if span := self.span():
-            span.check_marks()
+        if thread_tx := self.thread_tx():
+            thread_tx.check_rollback_flags()
 
     # Savepoints
 
     def savepoint(self) -> str | None:
         """As in Django, on all aliases."""
-        if not (span := self.span()):
+        if not (thread_tx := self.thread_tx()):
             return super().savepoint()
         self.validate_thread_sharing()
-        if span.marks.is_hidden():
+        if thread_tx.rollback_flags.is_hidden():
             # Django sets none either in a block that it knows to be marked.
             return None
         self.validate_no_broken_transaction()
-        if span.is_enclosed:
+        if thread_tx.is_enclosed:
             # A test may count the queries of a block that runs none of its own.
             self._join()
-        return span.set_savepoint(self)
+        return thread_tx.set_savepoint(self)
 
     def _end_savepoint(self, sid: str, keep: bool) -> bool:
         """Says whether Django itself must still end it."""
-        if (span := self.span()) and sid != span.boundary:
+        if (thread_tx := self.thread_tx()) and sid != thread_tx.boundary:
             self.validate_thread_sharing()
-            if keep or not span.marks.is_hidden():
+            if keep or not thread_tx.rollback_flags.is_hidden():
                 self.validate_no_broken_transaction()
-            (span.release if keep else span.roll_back_to)(sid, self)
+            (thread_tx.release if keep else thread_tx.roll_back_to)(sid, self)
             return False
-        if span:
+        if thread_tx:
             try:
-                span.end(commit=keep)
+                thread_tx.end(commit=keep)
             finally:
-                span.close()
+                thread_tx.close()
         return sid != _NO_SAVEPOINT
 
     def savepoint_commit(self, sid: str) -> None:
@@ -478,7 +488,7 @@ class CovenantMixin(_Base):
 
 def _shared(name: str) -> property:
     def flags(wrapper: CovenantMixin) -> dict[str, Any]:
-        return span.flags if (span := wrapper.span()) else vars(wrapper)
+        return thread_tx.flags if (thread_tx := wrapper.thread_tx()) else vars(wrapper)
 
     return property(lambda wrapper: flags(wrapper)[name], lambda wrapper, value: wrapper._set_flag(name, value))
 

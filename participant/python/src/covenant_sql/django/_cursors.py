@@ -35,7 +35,7 @@ from ._iterators import is_named, set_hold
 from ._leases import AliasSource, refuse_if_bound
 from ._outside import other_connections
 from ._settings import follow_test_runner, transaction_for_block
-from ._span import Span, django_errors, slot_here
+from ._transaction import ThreadTransaction, django_errors, slot_here
 
 ASK_TIMEOUT_S = 1.0
 """How long the coordinator is asked which database an alias with Django's own backend leads to."""
@@ -63,7 +63,7 @@ _names: WeakKeyDictionary[Setup, dict[str, str | None]] = WeakKeyDictionary()
 
 
 def tell_caches(*_: object, **__: object) -> None:
-    """Opens the span of a `Covenant`'s own block at once, because a query cache acts before Django looks for it."""
+    """Attaches the aliases to a `Covenant`'s own block at once, because a query cache acts before Django looks for it."""
     if _caches.installed():
         slot_here().active()
 
@@ -90,19 +90,19 @@ def _is_write(sql: object) -> bool:
     return not _READ.match(text) or bool(_WRITE.search(_LITERAL.sub("", text)))
 
 
-def _span_for(wrapper: Any, sql: object) -> Span | None:
-    """The span that a statement joins. It raises if that would be a write outside the transaction of the calling code."""
+def _thread_tx_for(wrapper: Any, sql: object) -> ThreadTransaction | None:
+    """The transaction that a statement joins. It raises for a write outside the transaction of the calling code."""
     is_ours = hasattr(wrapper, "takes_part")
     if is_ours and wrapper.is_aside:
         return None
-    span: Span | None = wrapper.span() if is_ours else None
-    entry = span.inherited if span else enclosing()
+    thread_tx: ThreadTransaction | None = wrapper.thread_tx() if is_ours else None
+    entry = thread_tx.inherited if thread_tx else enclosing()
     if entry and entry.is_binding() and _is_write(sql):
         if is_ours and wrapper.takes_part():
             refuse_if_bound(entry, wrapper.alias)
         else:
             _check_other_alias(entry, wrapper)
-    return span
+    return thread_tx
 
 
 @around(CursorWrapper, "_execute", "_executemany", "callproc", why="execute_wrappers miss other threads and procedures")
@@ -111,27 +111,27 @@ def _statement(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **name
     wrapper = cursor.db
     if wrapper.vendor == "mysql" and may_lock_tables(sql):
         wrapper.may_have_table_locks = True
-    span, effect = _span_for(wrapper, sql), _effect_of(wrapper, sql, arguments[1] if len(arguments) > 1 else None)
-    if not span:
+    thread_tx, effect = _thread_tx_for(wrapper, sql), _effect_of(wrapper, sql, arguments[1] if len(arguments) > 1 else None)
+    if not thread_tx:
         return _as_original(wrapper, sql, effect, lambda: send(cursor, *arguments, **named))
     try:
         wrapper.validate_no_broken_transaction()
     except DjangoError:
-        _refused(span, wrapper, effect)
+        _refused(thread_tx, wrapper, effect)
         raise
     try:
-        return _in_span(span, cursor, sql, effect, lambda on: send(on, *arguments, **named))
+        return _in_thread_tx(thread_tx, cursor, sql, effect, lambda on: send(on, *arguments, **named))
     except DjangoError as error:
-        _refused(span, wrapper, effect)
-        span.marks.has_spared |= not span.has_block(wrapper.alias)
-        if span.core.state.follows_part:
+        _refused(thread_tx, wrapper, effect)
+        thread_tx.rollback_flags.has_spared |= not thread_tx.has_block(wrapper.alias)
+        if thread_tx.core.state.follows_part:
             marked(error, reason_of(error), "partial")
         raise
 
 
-def _refused(span: Span, wrapper: Any, effect: Effect) -> None:
+def _refused(thread_tx: ThreadTransaction, wrapper: Any, effect: Effect) -> None:
     if effect is Effect.LASTING and not wrapper.is_making_cursor:
-        span.choices.forget(wrapper)
+        thread_tx.choices.forget(wrapper)
 
 
 def _effect_of(wrapper: Any, sql: object, values: object) -> Effect:
@@ -150,35 +150,35 @@ def _as_original(wrapper: Any, sql: object, effect: Effect, send: Callable[[], A
     return stand_in.run(sql, effect, send) if (stand_in := getattr(wrapper, "stand_in", None)) else send()
 
 
-def _in_span(span: Span, cursor: Any, sql: object, effect: Effect, send: Callable[[Any], Any]) -> Any:
+def _in_thread_tx(thread_tx: ThreadTransaction, cursor: Any, sql: object, effect: Effect, send: Callable[[Any], Any]) -> Any:
     wrapper = cursor.db
     # MySQL commits before DDL, and `flush` and migrations count on that.
     keyword = implicit_commit_in(sql) if wrapper.vendor == "mysql" else ""
-    if is_aside := span.is_only(wrapper) and bool(keyword or (isinstance(sql, str) and _COMMIT.fullmatch(sql))):
+    if is_aside := thread_tx.is_only(wrapper) and bool(keyword or (isinstance(sql, str) and _COMMIT.fullmatch(sql))):
         if keyword and isinstance(wrapper.branch, MysqlBranch):
             with wrapper.branch.trying():
-                return _in_branch(span, cursor, sql, effect, send)
-        span.commit_part(transaction_for_block(), is_change=keyword not in ("", "LOCK", "UNLOCK"))
+                return _in_branch(thread_tx, cursor, sql, effect, send)
+        thread_tx.commit_part(transaction_for_block(), is_change=keyword not in ("", "LOCK", "UNLOCK"))
     elif is_named(cursor):
-        is_idle = not (span.has_block(wrapper.alias) or wrapper.branch or span.is_enclosed)
+        is_idle = not (thread_tx.has_block(wrapper.alias) or wrapper.branch or thread_tx.is_enclosed)
         is_aside = is_idle and not (_is_write(sql) or _LOCKS.search(str(sql)))
         set_hold(cursor, is_aside)
     if not is_aside:
-        return _in_branch(span, cursor, sql, effect, send)
+        return _in_branch(thread_tx, cursor, sql, effect, send)
     with wrapper.aside():
         return _as_original(wrapper, sql, effect, lambda: send(cursor))
 
 
-def _in_branch(span: Span, cursor: Any, sql: object, effect: Effect, send: Callable[[Any], Any]) -> Any:
+def _in_branch(thread_tx: ThreadTransaction, cursor: Any, sql: object, effect: Effect, send: Callable[[Any], Any]) -> Any:
     wrapper = cursor.db
-    is_write, is_alone = _is_write(sql), not span.has_block(wrapper.alias)
+    is_write, is_alone = _is_write(sql), not thread_tx.has_block(wrapper.alias)
     if is_write:
-        span.check_write(wrapper)
+        thread_tx.check_write(wrapper)
     with django_errors():
-        joined = CursorWrapper(_Joined(cursor.cursor, span.join(wrapper), is_alone), wrapper)
+        joined = CursorWrapper(_Joined(cursor.cursor, thread_tx.join(wrapper), is_alone), wrapper)
 
         def watched() -> Any:
-            with _following_settings(span, wrapper, sql, effect):
+            with _following_settings(thread_tx, wrapper, sql, effect):
                 return send(joined)
 
         result = _as_original(wrapper, sql, effect, watched)
@@ -186,14 +186,16 @@ def _in_branch(span: Span, cursor: Any, sql: object, effect: Effect, send: Calla
         branch.lease.checks.ran(branch.lease.turn, is_write)
         branch.lease.turn = object() if is_alone else branch.lease.turn
     if is_write or _CALL.match(str(sql)):
-        span.note_change(wrapper.alias)
+        thread_tx.note_change(wrapper.alias)
     if is_alone and is_named(cursor):
-        span.iterators.add(cursor)
+        thread_tx.iterators.add(cursor)
     return result
 
 
-def _following_settings(span: Span, wrapper: Any, sql: object, effect: Effect) -> AbstractContextManager[None]:
-    branch, rule = wrapper.branch, span.core.state.sharing_rule
+def _following_settings(
+    thread_tx: ThreadTransaction, wrapper: Any, sql: object, effect: Effect
+) -> AbstractContextManager[None]:
+    branch, rule = wrapper.branch, thread_tx.core.state.sharing_rule
     if wrapper.is_making_cursor or rule.is_shared:
         return nullcontext()
     if not effect and branch.lease.lost and first_word(str(sql)) in QUERIES:
@@ -202,7 +204,7 @@ def _following_settings(span: Span, wrapper: Any, sql: object, effect: Effect) -
         with branch.used(branch.state.root):
             block(branch.lease.checks.catch_up())
     wrapper.tenant_notes.before(branch, sql, effect)
-    return span.choices.watching(wrapper, str(sql), effect) if span.must_watch(wrapper, effect) else nullcontext()
+    return thread_tx.choices.watching(wrapper, str(sql), effect) if thread_tx.must_watch(wrapper, effect) else nullcontext()
 
 
 class _Joined:
@@ -240,9 +242,9 @@ def _attribute(get: Callable[..., Any], cursor: Any, name: str) -> Any:
 def _before_copy(wrapper: Any, arguments: tuple[object, ...]) -> None:
     sql = arguments[0] if arguments else None
     is_export = isinstance(sql, str) and re.search(r"\bTO\s+STDOUT\b", sql, re.I) and not _WRITE.search(sql)
-    if span := _span_for(wrapper, "SELECT" if is_export else sql):
+    if thread_tx := _thread_tx_for(wrapper, "SELECT" if is_export else sql):
         with django_errors():
-            (branch := span.join(wrapper)).check()
+            (branch := thread_tx.join(wrapper)).check()
             branch.expect(None)
             block(branch.make_ready())
     if stand_in := getattr(wrapper, "stand_in", None):
@@ -286,7 +288,7 @@ def _agents_identity(setup: Setup, name: str) -> str | None:
 
 
 def _identity_of(wrapper: Any) -> str | None:
-    # An error would spoil a transaction that the alias's own connection is in.
+    # An error would fail a transaction that the alias's own connection is in.
     with suppress(DjangoError), closing(wrapper.copy()) as copy, copy.cursor() as cursor:
         cursor.execute(_IDENTITY[wrapper.vendor])
         return next((str(row[0]) for row in cursor.fetchall()), None)

@@ -62,7 +62,12 @@ class AliasLease(Lease):
         """The local settings that have ended with a block of the alias, and that nothing has set again."""
         self.wrapper, self.is_enclosed, self._before = wrapper, wrapper.is_in_test_case(), wrapper.branch
         # A `Covenant`'s own block is refused under table locks.
-        if wrapper.may_have_table_locks and not self.is_enclosed and wrapper.slot.span and wrapper.slot.span.leader:
+        if (
+            wrapper.may_have_table_locks
+            and not self.is_enclosed
+            and wrapper.slot.thread_tx
+            and wrapper.slot.thread_tx.leader
+        ):
             with wrapper.aside():
                 self.has_table_locks = wrapper.may_have_table_locks = block(holds_table_locks(self.driver))
 

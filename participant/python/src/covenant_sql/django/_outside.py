@@ -19,9 +19,9 @@ from .._core.sources import Lease
 from .._drivers import Answer, PostgresDriver, Status
 from ._caches import without_levels
 from ._notes import about_tenants
-from ._span import other_slot, slot_here
+from ._transaction import other_slot, slot_here
 
-_MARK = "covenant.inherited"
+_INHERITED_FLAG = "covenant.inherited"
 """It ends together with the local settings, at the end of the transaction or at a rollback to a savepoint."""
 _NEEDS_NO_TRANSACTION = ("25001", "2D000")
 """The errors of a statement such as VACUUM, and of a procedure that commits."""
@@ -35,7 +35,7 @@ def other_connections() -> Iterator[None]:
     """Gives the aliases new connections for a block, if their own are in a transaction."""
     slot = slot_here()
     # Another connection would not see the test's rows, and its own would outlive the test.
-    if not settings.configured or slot.is_in_test_case() or not (span := slot.active()):
+    if not settings.configured or slot.is_in_test_case() or not (thread_tx := slot.active()):
         yield
         return
     own = [wrapper for wrapper in connections.all(initialized_only=True) if wrapper in slot.wrappers]
@@ -44,7 +44,7 @@ def other_connections() -> Iterator[None]:
     with ExitStack() as ending, other_slot() as inner:
         try:
             for wrapper in own:
-                if wrapper.alias in connections.settings and not span.core.state.sharing_rule.is_shared:
+                if wrapper.alias in connections.settings and not thread_tx.core.state.sharing_rule.is_shared:
                     StandIn.make(wrapper)
             with without_levels():
                 yield
@@ -202,12 +202,12 @@ class StandIn:
                 block(run("BEGIN"))
                 # After a failed statement this rolls back.
                 stack.callback(block, run("COMMIT"))
-            if not block(run(f"SELECT 1 WHERE current_setting('{_MARK}', true) = 'on'")).rows:
+            if not block(run(f"SELECT 1 WHERE current_setting('{_INHERITED_FLAG}', true) = 'on'")).rows:
                 if wrapper.branch:
                     wrapper.branch.expect("SELECT")
                 chosen = difference(self._own, self._read(wrapper))
                 wanted = {name: value for name, value in self._local.items() if name not in chosen}
-                block(self._server.write(run, {**wanted, _MARK: "on"}, is_local=True))
+                block(self._server.write(run, {**wanted, _INHERITED_FLAG: "on"}, is_local=True))
             yield
 
     def before_copy(self) -> None:

@@ -20,8 +20,8 @@ from ..errors import SetupError
 from ..runner import Covenant
 from ..transaction import Transaction
 from ._leases import AliasSource
-from ._marks import SHARED
-from ._span import slot_here
+from ._rollback_flags import SHARED
+from ._transaction import slot_here
 
 NAME = "COVENANT_NAME"
 _FIRST = "covenant_first"

@@ -30,7 +30,7 @@ from ._cursors import Cursor
 from ._direct import Direct
 from ._engines import GIVEN, can_wait_here, current_core, name_in, scope_in, wait
 from ._errors import as_driver_error, began_earlier, fail_discarded, in_other_block
-from ._lent import Lent
+from ._lease import PoolLease
 from ._pool_hooks import has_room
 from ._statements import MYSQL, Query, Trace, trace_of
 
@@ -151,7 +151,7 @@ class Router(Checkout):
         """A transaction without a branch, if its own connection to PostgreSQL is ready for one."""
         if self._own is None or self._trace or self._is_lent or self._is_closed or self._is_adopted or self.is_autocommit():
             return None
-        lease = Lent(self, self._own)
+        lease = PoolLease(self, self._own)
         if not isinstance(lease.driver, PostgresDriver) or lease.driver.status() is not Status.IDLE or self.seating.carried:
             return None
         self.seating.give_back(self._own)
@@ -196,7 +196,7 @@ class Router(Checkout):
             core.state.check()
             if core is not self._core:
                 self._join(core, statement if is_next else None)
-            assert self._branch and isinstance(self._branch.lease, Lent)
+            assert self._branch and isinstance(self._branch.lease, PoolLease)
             return self._branch.lease.pooled, self._branch
         if not self._is_lent:
             self.seating.give_back(self._own)
@@ -236,7 +236,7 @@ class Router(Checkout):
         if self._is_lent:
             raise in_other_block("this connection")
         # Django may have lent the database's branch its own connection, which SQLAlchemy cannot use.
-        is_taken = name in core.branches and not isinstance(core.branches[name].lease, Lent)
+        is_taken = name in core.branches and not isinstance(core.branches[name].lease, PoolLease)
         key = f"{name} in SQLAlchemy" if is_taken else name
         if is_owned and self._is_adopted and key in core.branches:
             # Outside a block, the application may count on more of this connection than its settings, such as a lock.
@@ -252,7 +252,7 @@ class Router(Checkout):
             raise
         finally:
             self._is_lent = bool(lease) and any(one.lease is lease for one in list(core.branches.values()))
-        assert isinstance(branch.lease, Lent)
+        assert isinstance(branch.lease, PoolLease)
         if "isolation_level" in self._options and self.level() not in ("AUTOCOMMIT", branch.lease.lender.level()):
             raise core.state.fail(self._options_too_late())
         if self._is_enclosing and not self._is_lent:
@@ -267,9 +267,9 @@ class Router(Checkout):
             self.seating.join(branch, self._own, self._is_lent or (is_first and not lease), is_owned, not self._user)
         self._core, self._branch, self._written, self._writes = core, branch, set(), 0
 
-    def lend(self) -> Lent:
+    def lend(self) -> PoolLease:
         """Lends its own connection to a branch that is about to begin."""
-        lease = Lent(self, self._checked_out())
+        lease = PoolLease(self, self._checked_out())
         lease.is_enclosed = self._is_enclosing
         if self._is_enclosing:
             # Some adapters send BEGIN only before a statement of their own.
@@ -292,7 +292,7 @@ class Router(Checkout):
 
     def carry_settings(self) -> None:
         """Comes before the end of its session's own transaction, if the application takes that to go on."""
-        if self._joined() and self._branch and isinstance(self._branch.lease, Lent):
+        if self._joined() and self._branch and isinstance(self._branch.lease, PoolLease):
             self.seating.carry(self._branch.lease.pooled)
 
     def sit(self, branch: Branch, statement: object, values: object) -> Sharing | None:
@@ -303,12 +303,12 @@ class Router(Checkout):
         """Gives the branch its settings for what passes no cursor's `execute`, such as the rows of a stream."""
         if self._joined() and (branch := self._branch) and not self.seating.is_seated():
             if can_wait_here(branch.is_async):
-                with self._lent().in_turn(), branch.used(scope_in(branch.state)):
+                with self._lease().in_turn(), branch.used(scope_in(branch.state)):
                     self.sit(branch, "", None)
-            elif (seats := self._lent().seats) and seats.is_varied():
+            elif (seats := self._lease().seats) and seats.is_varied():
                 raise branch.state.fail(other_settings(branch.name, "another has run since get_raw_connection()"))
 
-    def take_back(self, lease: Lent, is_clean: bool) -> None:
+    def take_back(self, lease: PoolLease, is_clean: bool) -> None:
         """The branch has ended."""
         self._is_lent = False
         try:
@@ -326,7 +326,7 @@ class Router(Checkout):
 
     def note(self, trace: Trace, branch: Branch | None) -> None:
         """Records a statement that is about to be sent."""
-        if branch and trace is Trace.WRITES and isinstance(branch.lease, Lent):
+        if branch and trace is Trace.WRITES and isinstance(branch.lease, PoolLease):
             self._written.add(branch.state.innermost)
             self._writes, branch.lease.writes = self._writes + 1, branch.lease.writes + 1
         if not self._is_in_block():
@@ -348,18 +348,18 @@ class Router(Checkout):
                 return None
             self._written = written if is_undoing else self._written
         elif verb == "SAVEPOINT" and self.route(found[0])[1] and self._core and self._is_in_block():
-            core, ours = self._core, self._lent().name_savepoint()
+            core, ours = self._core, self._lease().name_savepoint()
             self._savepoints[name] = ours, core, core.state.innermost, self._writes_of_others(), set(self._written)
         else:
             return found[0]
         return f"{verb} {ours}"
 
-    def _lent(self) -> Lent:
-        assert self._branch and isinstance(self._branch.lease, Lent)
+    def _lease(self) -> PoolLease:
+        assert self._branch and isinstance(self._branch.lease, PoolLease)
         return self._branch.lease
 
     def _writes_of_others(self) -> int:
-        return self._lent().writes - self._writes
+        return self._lease().writes - self._writes
 
     def cursor(self, *arguments: Any, **named: Any) -> Any:
         """As the driver's."""
@@ -396,7 +396,7 @@ class Router(Checkout):
             return self._notes.setdefault(name, {})
         is_own = self._is_configuring or (is_noted and self._own is not None)
         lease = self._branch.lease if self._branch and not is_own else None
-        return getattr(lease.pooled if isinstance(lease, Lent) else self._checked_out(), name)
+        return getattr(lease.pooled if isinstance(lease, PoolLease) else self._checked_out(), name)
 
     def _needs_no_connection(self) -> bool:
         """Whether it would wait in a full pool, although its statements will run on a branch that is open."""

@@ -16,7 +16,7 @@ from .._core.statements import implicit_commit_in
 from ..errors import causes_of
 from ._direct import Direct
 from ._engines import scope_in, wait
-from ._lent import Lent
+from ._lease import PoolLease
 from ._seats import Seating
 from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, SAVEPOINT, Query, Trace, for_a_second_begin, query_in, trace_of
 
@@ -184,7 +184,7 @@ def _learn(branch: Branch, error: BaseException, is_batch: bool) -> None:
 def _in_branch(router: Routing, branch: Branch, statement: object, values: object, method: str) -> Iterator[None]:
     is_batch, is_call = method == "executemany", method == "callproc"
     branch.state.check()
-    assert isinstance(branch.lease, Lent)
+    assert isinstance(branch.lease, PoolLease)
     with branch.lease.in_turn():
         try:
             with branch.used(scope_in(branch.state)):

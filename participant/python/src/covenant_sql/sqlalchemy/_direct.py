@@ -15,7 +15,7 @@ from covenant_client.waiting import Waiter
 
 from .._drivers import Commit, PostgresDriver, Status
 from ._engines import wait
-from ._lent import Lender, Lent
+from ._lease import Lender, PoolLease
 
 R = TypeVar("R", bound=Lender)
 
@@ -26,7 +26,7 @@ class Direct(Generic[R]):
     has_run = has_written = False
     """Whether any of its queries has succeeded, and whether one of those changes rows."""
 
-    def __init__(self, router: R, lease: Lent, driver: PostgresDriver) -> None:
+    def __init__(self, router: R, lease: PoolLease, driver: PostgresDriver) -> None:
         self.lease, self.router, self.driver, self.began_at = lease, router, driver, time.monotonic()
         # It may become a branch in another process or thread.
         self.process, self.loop = os.getpid(), asyncio.get_running_loop() if driver.is_async else None

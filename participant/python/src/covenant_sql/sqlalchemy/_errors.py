@@ -11,7 +11,7 @@ from .._core.lifecycle import Core
 from .._core.scope import Scope
 from .._core.sources import Lease
 from ..errors import Aborted, Error, Misuse, causes_of, marked
-from ._lent import Lent
+from ._lease import PoolLease
 
 
 def began_earlier(what: str) -> Misuse:
@@ -45,7 +45,7 @@ def as_driver_error(error: BaseException, lease: Lease | None, dbapi: Any) -> Ex
     if not (isinstance(error, Aborted) and error.code in ("DATABASE_ERROR", "DATABASE_UNREACHABLE", "CONFLICT")):
         return None
     for cause in causes_of(error):
-        if isinstance(lease, Lent) and hasattr(lease.pooled.dbapi_connection, "_handle_exception"):
+        if isinstance(lease, PoolLease) and hasattr(lease.pooled.dbapi_connection, "_handle_exception"):
             try:
                 # The adapter for asyncpg has exception classes of its own.
                 lease.pooled.dbapi_connection._handle_exception(cause)

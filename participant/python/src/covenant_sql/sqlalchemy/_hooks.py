@@ -29,7 +29,7 @@ from ._connections import Router
 from ._engines import GIVEN, EngineSource, Given, name_in
 from ._errors import refused_commit
 from ._explicit import open_session
-from ._members import MARK, WROTE_ELSEWHERE, dialects_of, has_one_bind
+from ._members import POSITION, WROTE_ELSEWHERE, dialects_of, has_one_bind
 from ._requests import note_commit, postpone_close
 from ._seats import BEGINNING
 from ._sessions import Part, known_part, part_of
@@ -194,7 +194,7 @@ def _begin(method: Any, session: Session, nested: bool = False) -> Any:
     part, root = known_part(session), session.get_transaction()
     begun = root if root and part and part.joined and not nested else method(session, nested)
     if nested and (part := known_part(session)) and part.member:
-        vars(begun)[MARK] = part.member.core, part.member.core.mark()
+        vars(begun)[POSITION] = part.member.core, part.member.core.position()
     return begun
 
 

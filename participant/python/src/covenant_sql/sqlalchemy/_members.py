@@ -30,7 +30,7 @@ from ._engines import name_in, scope_in
 from ._errors import fail_discarded
 from ._listeners import Commits
 
-MARK = "_covenant_mark"
+POSITION = "_covenant_position"
 """The attribute of a savepoint that says how many events, operations and receipts its transaction had then."""
 WROTE_ELSEWHERE = "_covenant_wrote"
 """The attribute of a connection that has written through an engine which the transaction does not know."""
@@ -108,7 +108,7 @@ class SessionMember(Member):
         self.children: dict[SessionTransaction, Scope] = {}
         """For each open child, SQLAlchemy's record of the objects that it added, changed and deleted. It has no savepoint
         of its own, because the branches set the child's."""
-        self._first_mark = core.mark()
+        self._first_position = core.position()
         self.is_driving = False
         """The library itself is calling the session."""
 
@@ -198,10 +198,10 @@ class SessionMember(Member):
 
     def savepoint_undone(self, savepoint: SessionTransaction) -> None:
         """Drops the events, operations and receipts since one of the application's savepoints."""
-        core, mark = vars(savepoint).get(MARK, (None, 0))
+        core, position = vars(savepoint).get(POSITION, (None, 0))
         with self.core.state.lock:
             if not self.core.state.has_ended:
-                self.core.release_dropped(mark if core is self.core else self._first_mark)
+                self.core.release_dropped(position if core is self.core else self._first_position)
 
     def flush_failed(self, boundary: SessionTransaction) -> None:
         """SQLAlchemy has forgotten what the session did since that boundary, but the databases have not."""
@@ -337,14 +337,14 @@ class Joined(SessionMember):
                 session._trans_context_manager = root
 
     def _commit_for_real(self, root: SessionTransaction) -> None:
-        lent = {one: values.keys() - one.dict.keys() for one, values in self._values.items() if one.obj() is not None}
-        for one, names in lent.items():
+        missing = {one: values.keys() - one.dict.keys() for one, values in self._values.items() if one.obj() is not None}
+        for one, names in missing.items():
             one.dict.update({name: self._values[one][name] for name in names})
         try:
             mark_prepared(root)
             self._commits.announce(root.commit)
         finally:
-            for one, names in lent.items():
+            for one, names in missing.items():
                 for name in names:
                     one.dict.pop(name, None)
 

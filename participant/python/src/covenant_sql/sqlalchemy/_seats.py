@@ -16,7 +16,7 @@ from .._core.sources import Lease
 from .._core.state import COMMITTED
 from .._drivers import PostgresDriver, Status
 from ._engines import GIVEN, scope_in, wait
-from ._lent import Lent
+from ._lease import PoolLease
 from ._pool_hooks import DryRun, has_connect_hooks, has_hooks, has_room
 
 BEGINNING: ContextVar[bool] = ContextVar("covenant_beginning", default=False)
@@ -77,7 +77,7 @@ class Seating:
     def ask_hooks(self, branch: Branch) -> Settings | None:
         """As `_ask_pool`. Hooks that set nothing need no further connection, which the server might refuse."""
         lease = branch.lease
-        if not (isinstance(lease, Lent) and (sharing := lease.seats) and self._server):
+        if not (isinstance(lease, PoolLease) and (sharing := lease.seats) and self._server):
             return None
 
         def after_dry_run() -> Settings | None:
@@ -100,7 +100,7 @@ class Seating:
     def _ask_pool(self, branch: Branch) -> Settings:
         """The settings that a checkout gives now. It waits for no connection, because blocks like this one may have all."""
         pool, lease = self._engine.pool, branch.lease
-        if isinstance(lease, Lent) and not has_room(self._engine):
+        if isinstance(lease, PoolLease) and not has_room(self._engine):
             pool = lease.spare = lease.spare or pool.recreate()
         with closing(pool.connect()) as pooled:
             return self._read(pooled)
@@ -124,7 +124,7 @@ class Seating:
         """For a branch that has been opened on its connection."""
         if not self._server or branch.state.sharing_rule.is_shared:
             return None
-        assert isinstance(branch.lease, Lent)
+        assert isinstance(branch.lease, PoolLease)
         sharing, branch.lease.is_hooked = Sharing(branch, self._server), self.is_hooked()
         sharing.handle.origin = self.carried
         return sharing
@@ -180,7 +180,7 @@ class Seating:
     def _usual(self, branch: Branch, sharing: Sharing) -> Settings | None:
         """What any connection of the pool has, if the branch's may differ from that."""
         lease = branch.lease
-        assert isinstance(lease, Lent)
+        assert isinstance(lease, PoolLease)
         if sharing.base is None and (sharing.unseen or lease.lender.is_set_up()):
             wait(branch.is_async, lambda _: sharing.read())
         if not ((sharing.has_foreign_base() or lease.lender.is_set_up()) and self._changed_in(sharing.base or {})):
@@ -226,22 +226,22 @@ class Seating:
                 sharing.seat_from_pool() if self._is_new else self._hooked_seat(sharing, self.ask_hooks(self._branch))
             )
 
-    def give_back(self, own: Any, lent: Lent | None = None, is_closed: bool = False) -> None:
-        """Gives its own connection what would last on it, once that is free. `lent` is the lease that has just ended."""
+    def give_back(self, own: Any, ended: PoolLease | None = None, is_closed: bool = False) -> None:
+        """Gives its own connection what would last on it, once that is free. `ended` is the lease of the ended branch."""
         seat, branch, self._seat, self._branch = self._seat, self._branch, None, None
-        sharing, has_committed = lent and lent.seats, bool(branch and branch.state.outcome == COMMITTED)
+        sharing, has_committed = ended and ended.seats, bool(branch and branch.state.outcome == COMMITTED)
         has_failed = sharing.has_failed() if sharing else branch and branch.state.failure
         is_refused = has_failed or (seat and seat.is_reset_refused and not has_committed)
         owed = seat.lasting(has_committed) if seat and not is_refused else {}
         self.is_set_up |= bool(owed or (seat and seat.has_called))
-        is_postgres = bool(lent and isinstance(lent.driver, PostgresDriver))
+        is_postgres = bool(ended and isinstance(ended.driver, PostgresDriver))
         if sharing and sharing.base and (sharing.is_shared or (is_postgres and sharing.current is not sharing.handle)):
-            names = sharing.spoiled[Effect.LASTING]
+            names = sharing.changed_names[Effect.LASTING]
             if seat and not (is_closed or sharing.unseen):
-                names = names | (sharing.spoiled[Effect.HIDDEN] - seat.hidden())
+                names = names | (sharing.changed_names[Effect.HIDDEN] - seat.hidden())
             first = {name: sharing.base.get(name) for name in names}
             owed = first | owed | (sharing.left.lasting() if is_closed and not is_refused else {})
-        elif lent and (has_committed or lent.is_enclosed or not is_postgres):
+        elif ended and (has_committed or ended.is_enclosed or not is_postgres):
             return
         if owed and own is not None and (server := self._server):
             with self._running(own) as run:
@@ -249,4 +249,4 @@ class Seating:
 
 
 def _sharing_of(branch: Branch) -> Sharing | None:
-    return branch.lease.seats if isinstance(branch.lease, Lent) else None
+    return branch.lease.seats if isinstance(branch.lease, PoolLease) else None

@@ -29,10 +29,10 @@ class Lender(Protocol):
 
     def sharing_for(self, branch: Branch) -> Sharing | None: ...
 
-    def take_back(self, lease: Lent, is_clean: bool) -> None: ...
+    def take_back(self, lease: PoolLease, is_clean: bool) -> None: ...
 
 
-class Lent(Lease):
+class PoolLease(Lease):
     """A router's connection, for the time of one branch."""
 
     seats: Sharing | None = None

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from itertools import count
-from typing import Any, NamedTuple
+from typing import Any
 from weakref import WeakSet
 
 from asgiref.local import Local
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, OperationalError, connections, transaction
-from django.db.backends.utils import debug_transaction
 
 from covenant_client.waiting import BLOCKING, Waiter, block
 
@@ -26,14 +25,14 @@ from .._core.lifecycle import Core
 from .._core.scope import Scope
 from .._core.settings import Effect
 from .._core.state import COMMITTED, ROLLED_BACK, Member, log
-from .._drivers import PostgresDriver, Status
 from ..errors import Aborted, Error, Misuse, causes_of, marked
 from ..transaction import Transaction
 from ._caches import Levels
 from ._choices import Choices
 from ._iterators import Iterators
 from ._leases import AliasLease, is_elsewhere, taken
-from ._marks import Marks
+from ._rollback_flags import RollbackFlags
+from ._savepoints import Savepoint, has_failed_in_postgres, send
 
 _local = Local(thread_critical=True)
 
@@ -42,7 +41,7 @@ class Slot:
     """What the aliases of one thread share."""
 
     def __init__(self) -> None:
-        self.span: Span | None = None
+        self.thread_tx: ThreadTransaction | None = None
         self.wrappers: WeakSet[Any] = WeakSet()
         self.savepoint_numbers = count(1)
 
@@ -50,15 +49,14 @@ class Slot:
         """Whether Django's `TestCase` has its blocks open, which are ordinary transactions of each alias."""
         return any(wrapper.is_in_test_case() for wrapper in self.wrappers)
 
-    def active(self) -> Span | None:
-        """The open span. The block of a blocking `Covenant` gets one when Django first looks for it."""
-        if not self.span and (entry := enclosing()) and entry.is_open() and not is_elsewhere(entry):
-            Span(self, None).attach(entry.handle._core)
-        return self.span
+    def active(self) -> ThreadTransaction | None:
+        """The thread's open transaction. The block of a blocking `Covenant` gets one when Django first looks for it."""
+        if not self.thread_tx and (entry := enclosing()) and entry.is_open() and not is_elsewhere(entry):
+            ThreadTransaction(self, None).attach(entry.handle._core)
+        return self.thread_tx
 
 
 def slot_here() -> Slot:
-    """The slot of the calling thread."""
     if not hasattr(_local, "slot"):
         _local.slot = Slot()
     slot: Slot = _local.slot
@@ -89,23 +87,7 @@ def django_errors() -> Iterator[None]:
         raise OperationalError(str(error)) from error
 
 
-class _Savepoint(NamedTuple):
-    sid: str
-    owner: Any
-    """The alias that asked for it. Only its log of queries shows it, so a test counts as many as without Covenant."""
-    depth: int
-    """How many children of `nested()` were open."""
-    work: int
-    callbacks: int
-    open_calls: set[str]
-    writes: int
-    changes: dict[str, int]
-    iterators: int
-    has_spared: bool
-    choices: int
-
-
-class Span(Member):
+class ThreadTransaction(Member):
     """The time for which the aliases of a thread share a transaction, or one after the other without autocommit."""
 
     core: Core
@@ -121,16 +103,16 @@ class Span(Member):
         self.manual: set[Any] = set()
         """The aliases for which the application has turned autocommit off."""
         self.depth = 0
-        """How many blocks of the leader lie outside the span."""
+        """How many blocks of the leader lie outside this transaction."""
         self.boundary: str | None = None
         """In a `TestCase`: the savepoint of the application's outermost block."""
         self.due: list[Any] = []
         """The callbacks of what has committed."""
-        self._savepoints: list[_Savepoint] = []
+        self._savepoints: list[Savepoint] = []
         self._callbacks: list[tuple[Any, tuple[set[str], Callable[[], object], bool]]] = []
         self._children: list[int] = []
         self._entry: Entry | None = None
-        self.marks, self.iterators = Marks(self.flags), Iterators()
+        self.rollback_flags, self.iterators = RollbackFlags(self.flags), Iterators()
         self.levels = Levels(leader and leader.alias)
         self._changes: dict[str, int] = {}
         """How many writes and callbacks of each alias a rollback would undo."""
@@ -142,9 +124,9 @@ class Span(Member):
 
     def attach(self, core: Core) -> None:
         """Makes the aliases use a transaction that has begun."""
-        self.core, self._slot.span = core, self
+        self.core, self._slot.thread_tx = core, self
         self._savepoints, self._children = [], [0] * core.state.innermost.depth
-        self._changes, self.marks.has_spared = {}, False
+        self._changes, self.rollback_flags.has_spared = {}, False
         self.choices, self._joined = (
             Choices(),
             [one.lease.wrapper for one in self.branches() if isinstance(one.lease, AliasLease)],
@@ -163,9 +145,9 @@ class Span(Member):
     def end(self, commit: bool) -> None:
         """Ends the transaction that `begin` began, unless that has been done."""
         if commit and not self.core.state.failure:
-            self.marks.check()
-            if self.marks.has_spared:
-                self.marks.note_difference()
+            self.rollback_flags.check()
+            if self.rollback_flags.has_spared:
+                self.rollback_flags.note_difference()
         entry, self._entry, self._asked_for = self._entry, None, COMMITTED if commit else ROLLED_BACK
         if entry:
             try:
@@ -186,7 +168,7 @@ class Span(Member):
         """Begins the transaction that follows `commit()` or `rollback()` while autocommit is off."""
         self.begin(tx)
         self._has_committed_part = False
-        self.marks.choose(False)
+        self.rollback_flags.choose(False)
         try:
             self.levels.end(self._may_have_committed)
         finally:
@@ -219,12 +201,16 @@ class Span(Member):
         try:
             self.end(commit=False)
         finally:
-            self._slot.span = None
+            self._slot.thread_tx = None
             self.levels.end(self._may_have_committed, self._has_exit_failed)
 
     def has_block(self, alias: str, but_last: bool = False) -> bool:
         """Whether the application has asked for a transaction on that alias. Otherwise it expects autocommit mode."""
-        if self.marks.is_shared or not self.leader or any(alias == one.alias for one in (self.leader, *self.manual)):
+        if (
+            self.rollback_flags.is_shared
+            or not self.leader
+            or any(alias == one.alias for one in (self.leader, *self.manual))
+        ):
             return True
         return self._has_atomic(alias, but_last)
 
@@ -246,7 +232,6 @@ class Span(Member):
                 wrapper.tell_backend(method, *arguments)
 
     def note_change(self, alias: str) -> None:
-        """Counts a write or a callback."""
         self._changes[alias] = self._changes.get(alias, 0) + 1
 
     def check_write(self, wrapper: Any) -> None:
@@ -263,7 +248,7 @@ class Span(Member):
         state = self.core.state
         if state.failure and (self._has_others or state.is_global):
             return True
-        if self.marks.is_shared:
+        if self.rollback_flags.is_shared:
             return False
         sid = None if is_whole else next(filter(None, reversed(self.flags["savepoint_ids"])), None)
         savepoint = next((one for one in reversed(self._savepoints) if one.sid == sid), None)
@@ -276,29 +261,33 @@ class Span(Member):
     def set_rollback(self, alias: str, rolls_back: bool) -> None:
         """Marks the alias's own innermost block, with all that lies inside it. Without one, it marks the innermost."""
         blocks = list(enumerate(self.flags["atomic_blocks"]))[self.depth if self.leader else 1 :]
-        own = [(at, one) for at, one in blocks if alias == (one.using or DEFAULT_DB_ALIAS) and not self.marks.is_shared]
-        self.marks.choose(rolls_back, max((at for at, one in own if one.savepoint or at == own[0][0]), default=math.inf))
+        own = [
+            (at, one) for at, one in blocks if alias == (one.using or DEFAULT_DB_ALIAS) and not self.rollback_flags.is_shared
+        ]
+        self.rollback_flags.choose(
+            rolls_back, max((at for at, one in own if one.savepoint or at == own[0][0]), default=math.inf)
+        )
 
-    def check_marks(self) -> None:
-        """As `Marks.check`. If the whole transaction has failed, that error says more."""
-        if self.marks.is_hidden():
+    def check_rollback_flags(self) -> None:
+        """As `RollbackFlags.check`. If the whole transaction has failed, that error says more."""
+        if self.rollback_flags.is_hidden():
             with django_errors():
                 self.core.state.check()
-            self.marks.check()
+            self.rollback_flags.check()
 
     async def before_commit(self, io: Waiter) -> None:
-        if self._has_committed_part and self.core.mark():
+        if self._has_committed_part and self.core.position():
             raise self._after_part("a later event, operation or call")
         if self.core.state.is_called:
             self.levels.check_needs_no_outcome()
-        if not self.leader and self.marks.is_set():
+        if not self.leader and self.rollback_flags.is_set():
             why = (
                 "Django has marked the transaction for a rollback; to go on after an error, catch it outside an inner atomic"
             )
             raise Aborted("ROLLED_BACK", why) from self.flags["rollback_exc"]
 
     async def begin_child(self, io: Waiter, scope: Scope) -> None:
-        if self.marks.is_set():
+        if self.rollback_flags.is_set():
             raise Aborted("ROLLED_BACK", "Django has marked the enclosing block for a rollback, so no child can begin")
         self._children.append(len(self._callbacks))
 
@@ -306,7 +295,7 @@ class Span(Member):
         self._savepoints = [savepoint for savepoint in self._savepoints if savepoint.depth < scope.depth]
         if not keep:
             self._drop_callbacks(self._children[scope.depth - 1])
-            self.marks.choose(False)
+            self.rollback_flags.choose(False)
             self.levels.forget_reads()
             self._tell_backends("savepoint_rollback", f"covenant_{scope.depth}")
         del self._children[scope.depth - 1 :]
@@ -338,7 +327,6 @@ class Span(Member):
                     log.exception("the callback %r of on_commit() has failed", function)
 
     def on_commit(self, wrapper: Any, function: Callable[[], object], is_robust: bool) -> None:
-        """Adds a callback."""
         if self.core.state.is_called:
             why = "on_commit() was used in a called service, which never learns whether its caller commits"
             raise self.core.state.fail(Misuse("NO_CALLBACK", f"{why}; use covenant.current().emit() instead"))
@@ -389,7 +377,7 @@ class Span(Member):
                 await branch.begin_children([depth])
             for savepoint in self._savepoints:
                 if savepoint.depth == depth:
-                    _send([branch], "SAVEPOINT", savepoint)
+                    send([branch], "SAVEPOINT", savepoint)
 
     @contextmanager
     def _failing(self, what: str) -> Iterator[None]:
@@ -407,18 +395,20 @@ class Span(Member):
             depth = core.state.scope_of(core.state.root).depth
             for member in list(core.members):
                 member.before_savepoint()
-            marks = core.mark(), len(self._callbacks), set(core.open_calls), self._writes()
-            savepoint = _Savepoint(
+            savepoint = Savepoint(
                 sid,
                 owner,
                 depth,
-                *marks,
-                dict(self._changes),
-                self.iterators.count,
-                self.marks.has_spared,
-                len(self.choices.changes),
+                work=core.position(),
+                callbacks=len(self._callbacks),
+                open_calls=set(core.open_calls),
+                writes=self._writes(),
+                changes=dict(self._changes),
+                iterators=self.iterators.count,
+                has_spared=self.rollback_flags.has_spared,
+                choices=len(self.choices.changes),
             )
-            _send(self.branches(), "SAVEPOINT", savepoint)
+            send(self.branches(), "SAVEPOINT", savepoint)
         self._savepoints.append(savepoint)
         return sid
 
@@ -435,9 +425,9 @@ class Span(Member):
     def release(self, sid: str, by: Any) -> None:
         """Releases a savepoint, and all later ones."""
         # PostgreSQL refuses it after a failed statement. Django then rolls back to it, so the others must still have it.
-        branches = sorted(self.branches(), key=_has_failed_in_postgres, reverse=True)
+        branches = sorted(self.branches(), key=has_failed_in_postgres, reverse=True)
         with django_errors():
-            _send(branches, "RELEASE SAVEPOINT", self._savepoints[at := self._find(sid)])
+            send(branches, "RELEASE SAVEPOINT", self._savepoints[at := self._find(sid)])
             del self._savepoints[at:]
             if not (by is self.leader or by in self.manual or self._has_atomic(by.alias)):
                 self.choices.end_local(by)
@@ -456,7 +446,7 @@ class Span(Member):
                     why = "a savepoint of Django cannot undo what a SQLAlchemy session or connection has changed"
                     raise Aborted("ROLLED_BACK", f"{why}; use tx.nested() for that")
                 self.iterators.fetch(savepoint.iterators)
-                _send(self.branches(), "ROLLBACK TO SAVEPOINT", savepoint)
+                send(self.branches(), "ROLLBACK TO SAVEPOINT", savepoint)
                 self._tell_backends("savepoint_rollback", sid, but=by)
                 for branch in self.branches():
                     if isinstance(branch.lease, AliasLease):
@@ -464,28 +454,14 @@ class Span(Member):
                 self.choices.rolled_back(savepoint.choices, by)
         self._changes = dict(savepoint.changes)
         # Without an owner, it is that of a block which asked for none.
-        self.marks.has_spared = savepoint.has_spared or not savepoint.owner
-        self.marks.after_rollback()
+        self.rollback_flags.has_spared = savepoint.has_spared or not savepoint.owner
+        self.rollback_flags.after_rollback()
         self.levels.forget_reads()
         self._drop_callbacks(savepoint.callbacks)
         with core.state.lock:
             releases = core.release_dropped(savepoint.work)
         # The application may want the same rows next.
         block(core.setup.wait_for(BLOCKING, releases))
-
-
-def _has_failed_in_postgres(branch: Branch) -> bool:
-    return isinstance(branch.driver, PostgresDriver) and branch.driver.status() is Status.FAILED
-
-
-def _send(branches: list[Branch], command: str, savepoint: _Savepoint) -> None:
-    sql, owner = f"{command} {savepoint.sid}", savepoint.owner
-    for branch in branches:
-        try:
-            with debug_transaction(owner, sql) if owner and branch is owner.branch else nullcontext(), branch.statement(sql):
-                block(branch.driver.run(sql))
-        except branch.driver.errors as error:
-            raise branch.database_error(str(error)) from error
 
 
 def _flags_inside_a_block() -> dict[str, Any]:

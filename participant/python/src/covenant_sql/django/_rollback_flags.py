@@ -1,8 +1,8 @@
 """Decides what an error that the application has caught means for its `atomic` block.
 
-Django marks the block, and later rolls it back without an exception. That is right for the alias that failed, but Django
-would have kept the work of the others. If there is any, the mark is hidden from Django, so that it tries to commit the block
-and gets an error. With the setting SHARED_ROLLBACK, all aliases count as one, so Django's own rule applies to them all.
+Django flags the block, and later rolls it back without an exception. That is right for the alias that failed, but Django
+would have kept the work of the others. If there is any, the rollback flag is hidden from Django, which tries to commit the
+block and gets an error. With the setting SHARED_ROLLBACK, all aliases count as one, and Django's own rule applies to all.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ def _warn_once() -> None:
     )
 
 
-class Marks:
+class RollbackFlags:
     """Says whether the innermost block that has a savepoint must be rolled back."""
 
     def __init__(self, flags: dict[str, Any]) -> None:
         self._flags = flags
         self.is_shared: bool | None = getattr(settings, "COVENANT", {}).get(SHARED)
         self.has_spared = False
-        """A failure has left a block unmarked, which it would have marked if marks were shared."""
+        """A failure has left a block unmarked, which it would have marked if the aliases shared their rollback flag."""
         self._failed: str | None = None
-        """The alias whose error has set the hidden mark."""
+        """The alias whose error has set the hidden flag."""
         self._is_asked_for = False
         self._depth = math.inf
         """How many blocks lie outside the one whose rollback the application has asked for."""
@@ -72,7 +72,7 @@ class Marks:
         self._depth = min(self._depth, depth) if rolls_back else math.inf
 
     def after_rollback(self) -> None:
-        """Follows a rollback to a savepoint. The mark stays if it is that of an enclosing block."""
+        """Follows a rollback to a savepoint. The flag stays if it is that of an enclosing block."""
         self.choose(len(self._flags["atomic_blocks"]) > self._depth)
         if self.is_set():
             self.note_difference()
@@ -83,7 +83,7 @@ class Marks:
             _warn_once()
 
     def check(self) -> None:
-        """Raises if the mark is hidden."""
+        """Raises if the flag is hidden."""
         if self._failed:
             self.note_difference()
             error = TransactionManagementError(

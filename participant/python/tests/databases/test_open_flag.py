@@ -1,4 +1,4 @@
-"""One database costs no statement, and the mark that comes later still shows an end that the library could not refuse."""
+"""One database costs no statement, and a later open flag still shows an end that the library could not refuse."""
 
 from __future__ import annotations
 
