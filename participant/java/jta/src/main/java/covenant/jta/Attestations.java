@@ -11,11 +11,11 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.regex.Pattern;
 
 /**
- * Reads what an agent's look would find, in the round trip that prepares a branch in PostgreSQL.
- * Without an attestation the agent looks, so nothing here may fail a transaction by itself.
+ * In the round trip that prepares a branch in PostgreSQL, reads what the agent would read before it
+ * votes. Without this attestation the agent reads it, so nothing here may fail a transaction.
  */
 final class Attestations {
-  /** How long a database is not asked again after it has refused the marks. */
+  /** How long a database is not asked again after it has refused to show the low-water marks. */
   private static final Duration REFUSAL_PAUSE = Duration.ofMinutes(1);
 
   private static final Pattern OID = Pattern.compile("[1-9][0-9]{0,9}");
@@ -30,7 +30,7 @@ final class Attestations {
   /** The roles of the agents that want attestations. */
   private final Map<String, String> roles = new ConcurrentHashMap<>();
 
-  /** By System.nanoTime. */
+  /** By database, when it last refused to show the low-water marks, by System.nanoTime. */
   private final Map<String, Long> refused = new ConcurrentHashMap<>();
 
   /** Takes the header of an answer about a database, which may be null. */
@@ -106,7 +106,7 @@ final class Attestations {
         + " END";
   }
 
-  /** It follows the prepare, so that a missing right does not fail the branch. */
+  /** Reads the low-water marks. This follows the prepare, so a missing right fails no branch. */
   private static String marks(String tag, String log) {
     return "SELECT concat_ws(' ', incarnation, bits, log_position, low_counter, low_seq)"
         + (" FROM covenant_agent.mark WHERE tag = '" + tag + "' AND log = '" + log + "'");

@@ -14,7 +14,7 @@ import java.util.concurrent.locks.ReentrantLock;
 
 /** One database transaction on one borrowed connection. */
 abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
-  /** How long a rollback may take. The agent's sweep rolls back what is left. */
+  /** How long a rollback may take. The database's agent later rolls back what stays prepared. */
   static final long CLEAN_UP_MS = 5_000;
 
   static final int DEFAULT_ISOLATION = -1;
@@ -27,13 +27,13 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   final CovenantDataSource source;
   final String name;
 
-  /** It is drawn at its first use, because a single-database transaction needs none. */
+  /** The branch's part of its XA id. It is null until needed: one database alone may need none. */
   private String number;
 
   /** The identity of the agent's database. It is null until the transaction is global. */
   volatile String identity;
 
-  /** Held during each call of the application. */
+  /** Held during each call of the application, so that only one thread uses the session. */
   final ReentrantLock use = new ReentrantLock();
 
   final Savepoints savepoints = new Savepoints();
@@ -43,9 +43,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   int isolation = DEFAULT_ISOLATION;
   boolean isReadOnly;
 
-  /**
-   * The branch starts at its first statement, so that the isolation level can be set until then.
-   */
+  /** Opening has begun. That waits for the first statement, so the isolation level can be set. */
   boolean isStarted;
 
   /** The server may have a transaction that is neither prepared nor finished. */
@@ -54,13 +52,15 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   /** The application has got one of the driver's own objects, whose calls no guard sees. */
   boolean isUnwrapped;
 
+  /** A write has been seen. False does not prove that the branch has only read. */
   boolean hasWritten;
+
   boolean mayBePrepared;
 
-  /** A commit would prepare and list it, whatever {@link #hasWritten} says. */
+  /** A commit would prepare this branch and name it to the coordinator, even without a write. */
   volatile boolean mustBeListed;
 
-  /** It is in MySQL or MariaDB and not read-only, so a commit prepares it even without a write. */
+  /** This is a MySQL or MariaDB branch that may write, so it is prepared even without a write. */
   volatile boolean isWritable;
 
   /** How many nested transactions have their savepoints here. */
@@ -100,7 +100,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     return false;
   }
 
-  /** False while it holds no lock and is not about to take one, if it can tell. */
+  /** False only if the branch is known to hold no lock, and not to be about to take one. */
   boolean hasWork() {
     return true;
   }
@@ -117,7 +117,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   /** Throws if the transaction has ended unseen, which setting the open flag again would hide. */
   void checkLateOpenFlag() {}
 
-  /** Lowers the timeouts, and labels a global session. It returns false if it must wait. */
+  /** Sends what {@link Told} describes. Returns false if that must be tried again later. */
   abstract boolean sendAnnouncement() throws SQLException;
 
   /** Starts the database transaction. */
@@ -139,7 +139,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   /** Commits in one phase. It throws an SQLException only if the server surely did not commit. */
   abstract void commitAlone() throws SQLException, UnknownOutcomeException;
 
-  /** Commits without any check. */
+  /** Commits the open database transaction, without checking for failed statements. */
   void commitOpen() throws SQLException {
     connection().commit();
     isOpen = false;
@@ -149,7 +149,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     connection().rollback();
   }
 
-  /** Rolls back the prepared branch, if it exists. Any connection in auto-commit mode can. */
+  /** Rolls back the prepared branch, if it exists, on any connection in auto-commit mode. */
   abstract void rollBackPrepared(Connection connection) throws SQLException;
 
   /** Restores the session's settings, outside any transaction. */
@@ -166,7 +166,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
 
   abstract boolean isCancelled(SQLException error);
 
-  /** What the failure of one of the library's statements means, or null if nothing special. */
+  /** Translates the failure of a statement of the library, or returns null if it is not special. */
   abstract AbortedException meaning(SQLException error);
 
   /** Throws if a text would end the database transaction, and the server would not refuse it. */
@@ -232,7 +232,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     }
   }
 
-  /** As {@link #start}, right before a statement. Its text is null if it is not known. */
+  /** As {@link #start}, right before a statement, whose text is null if it is not known. */
   void startFor(String sql) {
     start();
   }
@@ -262,7 +262,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     }
   }
 
-  /** Tells the session what it does not know yet. The caller holds {@link #use}. */
+  /** Brings the session's timeouts and label up to date. The caller holds {@link #use}. */
   void announce() {
     try {
       told.catchUp();
@@ -271,7 +271,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     }
   }
 
-  /** A streaming branch is announced before its next statement. The caller holds {@link #use}. */
+  /** Announces, unless rows are streaming: then the next statement does. Needs {@link #use}. */
   void announceUnlessStreaming() {
     try {
       if (!state.hasEnded && !state.isDoomed() && !isStreaming()) {
@@ -288,14 +288,14 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     announceUnlessStreaming();
   }
 
-  /** A single-database transaction leaves it to its database what a caught error means. */
+  /** Throws if a statement of a global transaction has failed, and no rollback has undone that. */
   void checkStatements() {
     if (state.isGlobal && savepoints.error() != null) {
       throw swallowed(savepoints.error());
     }
   }
 
-  /** For databases in which the other keywords of {@link Endings} may mean something else. */
+  /** Refuses only COMMIT and ROLLBACK, where other {@link Endings} may mean something else. */
   void refuseCommitOrRollback(SqlText text) {
     String keyword = Endings.in(text);
     if ("COMMIT".equals(keyword) || "ROLLBACK".equals(keyword)) {
@@ -352,7 +352,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     return isSuspect && state.isCoordinated() ? state.explainCancellation(error) : null;
   }
 
-  /** Fails the transaction, because one of the library's steps has failed. */
+  /** Fails the transaction because a step of the library has failed. Returns the error to throw. */
   AbortedException explain(Exception error) {
     AbortedException meaning = meaningOf(error);
     core.setup.failures.saw(this, meaning);
@@ -387,7 +387,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
         : meaning;
   }
 
-  /** The error for a failed statement that did not end the transaction. */
+  /** The error for a statement that failed, after which the application went on. */
   AbortedException swallowed(Throwable cause) {
     if (cause instanceof SQLException sql && isConflict(sql)) {
       return new ConflictException(name + ": " + cause.getMessage(), cause);
@@ -438,7 +438,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
 
   /**
    * Rolls back what is open, and with {@code undo} also what is prepared. Then it returns the
-   * connection, or cuts it if its state is not known.
+   * connection, or aborts it if its state is not known.
    */
   void giveBack(boolean undo) {
     if (lease.isOver()) {

@@ -23,27 +23,28 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.stream.Stream;
 
-/** Ends a transaction: it commits, writes a receipt, or rolls back. */
+/**
+ * Ends a transaction: it commits, or rolls back. A called service prepares instead, and writes a
+ * receipt, which lists its prepared branches for the caller.
+ */
 final class Completion {
-  /** How long the coordinator is asked about a transaction whose key a later run has reached. */
+  /** How long to wait for the coordinator when asking again about an unknown outcome. */
   private static final Duration CONFIRM_TIMEOUT = Duration.ofSeconds(1);
 
   private final Core core;
   private final Setup setup;
   private final State state;
 
-  /**
-   * Execute may have been sent, or the receipt may have left. No prepared branch is touched then.
-   */
+  /** The commit request or the receipt may be out, so no prepared branch may be rolled back. */
   private boolean isHandedOver;
 
-  /** The databases and participants that Execute named. It is empty if no send can have run. */
+  /** The branches named in Execute, the commit request. Empty if no such request can have run. */
   private List<Transaction.Branch> sent = List.of();
 
-  /** The log that the branches name, if there are any. No other one can decide them. */
+  /** The coordinator's log that the branches name, or null. No other log can decide them. */
   private String namedLog;
 
-  /** By database. A value may be null. */
+  /** By database, the result of {@link Attestations#prepare}. A value may be null. */
   private final Map<String, String> attestations = new LinkedHashMap<>();
 
   volatile List<String> pending = List.of();
@@ -163,7 +164,7 @@ final class Completion {
     }
   }
 
-  /** It has kept its locks until now. The transaction has committed, whatever becomes of it. */
+  /** Ends a branch that only read and kept its locks until now. A failure is only logged. */
   private static void commitReader(Branch branch) {
     try {
       branch.lease.cutAfter(Branch.CLEAN_UP_MS);
@@ -197,7 +198,7 @@ final class Completion {
     }
   }
 
-  /** The branches in XA resources are counted after the given ones. */
+  /** Commits one branch in one phase. The index runs over the list, then over the XA resources. */
   private void commitAlone(List<Branch> branches, int at)
       throws UnknownOutcomeException, HeuristicMixedException {
     if (at < branches.size()) {
@@ -215,7 +216,7 @@ final class Completion {
     }
   }
 
-  /** Execute needs a branch, so events make one prepare even if it only read. */
+  /** Chooses the branch to prepare even if it only read, because Execute needs one for events. */
   private static Branch carrier(List<Branch> branches) {
     Branch chosen = null;
     for (Branch branch : branches) {
@@ -226,11 +227,11 @@ final class Completion {
     return chosen;
   }
 
-  /** Returns the number of the prepared branch in each database. */
+  /** Prepares these branches and the XA resources. Returns the branches' numbers by database. */
   private Map<String, String> prepare(List<Branch> branches, Branch carrier, boolean inParallel) {
     List<CompletableFuture<Void>> others = new ArrayList<>();
     List<Branch> here = new ArrayList<>();
-    // They count before any branch is prepared.
+    // The limit on the number of databases must count these before any branch is prepared.
     branches.forEach(branch -> branch.mustBeListed |= branch.isWritable);
     for (Branch branch : branches) {
       boolean isForWorker = inParallel && (!here.isEmpty() || core.resources.size() > 0);
@@ -266,7 +267,7 @@ final class Completion {
     return own;
   }
 
-  /** A failure is left in the state, where the committing thread finds it. */
+  /** Prepares one branch. A failure is not thrown, but left in the state for the caller. */
   private static void prepare(Branch branch, boolean always) {
     try {
       branch.announce();
@@ -347,7 +348,7 @@ final class Completion {
     }
   }
 
-  /** This run is rolled back. It throws if the code says that a part of the work may remain. */
+  /** Returns the abort's error, or throws if its code says that some work may have taken effect. */
   private AbortedException failUnlessHalfDone(AbortedException aborted)
       throws HeuristicMixedException, UnknownOutcomeException {
     if (aborted.code().equals("KEY_UNCONFIRMED")) {
@@ -396,8 +397,8 @@ final class Completion {
   }
 
   /**
-   * The outcome was unknown, and then the key was found used by this transaction. The coordinator
-   * may know more. Returns where the effects may not be visible yet.
+   * Asks the coordinator again after an unknown outcome, once a later run has found that this
+   * transaction stored its key. Returns where the effects may not be visible yet.
    */
   List<String> confirm() throws HeuristicMixedException {
     List<String> names;
@@ -408,13 +409,13 @@ final class Completion {
     } catch (NotRunException | UnknownOutcomeException e) {
       names = sent.stream().map(Transaction.Branch::getParticipant).toList();
     }
-    // The key has been read there, although the agent may not have read the proof yet.
+    // The commit is visible in the database of the keys, because the key was just read there.
     return names.stream().filter(name -> !name.equals(setup.keysIn)).toList();
   }
 
   /**
-   * The outcome was unknown, and then a later run claimed the key and failed. Returns null if
-   * nothing was sent, or the transaction's own log has aborted it.
+   * Asks the coordinator again after an unknown outcome, once a later run has claimed the key and
+   * failed. Returns null if nothing was sent or this run was aborted, and else the error to report.
    */
   UnknownOutcomeException remainingDoubt() {
     if (sent.isEmpty()) {
@@ -441,7 +442,7 @@ final class Completion {
     return new HeuristicMixedException(why + "; `covenant tx show " + state.id + "` shows it");
   }
 
-  /** Returns the connections, and rolls back whatever was not handed over. */
+  /** Returns the connections, and rolls back unless the coordinator or the caller must decide. */
   void cleanUp() {
     List<Branch> branches = core.end();
     boolean undo = !isHandedOver;

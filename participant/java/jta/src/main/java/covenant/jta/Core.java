@@ -22,19 +22,21 @@ final class Core {
   final Promotion promotion;
   final Enlistments resources;
 
-  /** The work of the root, and of its children that have committed. */
+  /** The events, operations and receipts of the root, and of its children that have committed. */
   final Work work;
 
   /** The name that the caller gave to this part; null if the transaction began here. */
   final String child;
 
+  /** A call to another service has begun, so branches may exist that no receipt has named. */
   boolean hasCalled;
+
   volatile boolean hasFailedCall;
   volatile String key;
 
   private final List<Branch> branches = new ArrayList<>(2);
 
-  /** Held while a connection is borrowed. The monitor is not, so that a rollback never waits. */
+  /** Held instead of the monitor while a connection is borrowed, so that a rollback never waits. */
   private final ReentrantLock opening = new ReentrantLock();
 
   private int isolation = Branch.DEFAULT_ISOLATION;
@@ -93,7 +95,7 @@ final class Core {
     return Limits.NONE;
   }
 
-  /** What the branches of a global transaction share. */
+  /** The id, times and log that all branches share. It is null until the transaction needs them. */
   Global whole() {
     return promotion.whole;
   }
@@ -232,9 +234,7 @@ final class Core {
     }
   }
 
-  /**
-   * Adds an event or an operation. If that is refused, the transaction cannot commit without it.
-   */
+  /** Adds an event or an operation. If that is refused, the whole transaction fails. */
   void add(Scope scope, Consumer<Work> addition) {
     state.check(scope);
     if (isReadOnly) {
@@ -251,7 +251,7 @@ final class Core {
     }
   }
 
-  /** The limits count the work of all open scopes together. */
+  /** Adds to a copy of all open scopes' work first, because the limits count that work together. */
   private void addWithinLimits(Scope scope, Consumer<Work> addition) {
     if (state.innermost != state.root) {
       addition.accept(state.innermost.allWork());
@@ -277,14 +277,12 @@ final class Core {
     scope.unfinished.add(task);
   }
 
-  /** Returns false if it had ended before. */
+  /** Ends what {@link #begin} began. Returns false if that call or block had ended before. */
   synchronized boolean finish(Scope scope, Object task) {
     return scope.unfinished.remove(task);
   }
 
-  /**
-   * Adds the receipt of a successful call, or releases that of a failed one. The first end counts.
-   */
+  /** Adds a successful call's receipt, or rolls a failed call's back. Only the first end counts. */
   synchronized void endCall(Call call, String header, boolean isSuccess) {
     Scope scope = call.scope;
     if (!finish(scope, call)) {
@@ -309,7 +307,7 @@ final class Core {
           "give it Covenant's middleware, and let proxies pass the header covenant-receipt";
       throw state.fail("RECEIPT_MISSING", "a service answered with " + what + "; " + wayOut);
     }
-    // Its branches come first, so that they are released if the rest is refused.
+    // The receipt's branches are added first, so that they are rolled back if the rest is refused.
     List<Transaction.Branch> others = scope.work.addListsOf(receipt, whole());
     try {
       addWithinLimits(
@@ -346,7 +344,7 @@ final class Core {
     }
   }
 
-  /** Forbids any further use, and returns the branches. It throws unless they can be prepared. */
+  /** Forbids any further use, and returns the branches. Throws if they cannot be prepared. */
   synchronized List<Branch> endForCommit() {
     state.check();
     state.hasEnded = true;
@@ -372,7 +370,7 @@ final class Core {
     return branches;
   }
 
-  /** Forbids any further use, and returns the branches. */
+  /** Forbids any further use, aborts the open children, and returns the branches. */
   synchronized List<Branch> end() {
     state.hasEnded = true;
     for (Scope open = state.innermost; open != state.root; open = open.parent) {

@@ -23,9 +23,7 @@ public final class CovenantDataSource implements DataSource {
   /** Null unless the database takes part through XA. */
   final CovenantResource resource;
 
-  /**
-   * How the sessions of a PostgreSQL pool read strings. It is null until the first has been asked.
-   */
+  /** How the sessions of a PostgreSQL pool read strings. It is null until one has been asked. */
   volatile SqlText.Dialect dialect;
 
   /** Where the agent's tables of MySQL were found. */

@@ -37,20 +37,20 @@ public final class CovenantTransaction implements Transaction {
   final CovenantTransactionManager transactions;
   final Scope scope;
 
-  /** It has the status, and it alone can end the transaction. */
+  /** The outermost transaction, or this one. Only the root has a status and can be ended. */
   final CovenantTransaction root;
 
-  /** Set in the root while a thread has suspended it. */
+  /** In the root, the thread that has suspended the transaction. Otherwise it is null. */
   volatile Thread suspendedBy;
 
   private final AtomicBoolean isEnding = new AtomicBoolean();
 
-  /** The library ends it, after a block or a request, and the application may not. */
+  /** The library ends this transaction after a block or a request. The application may not. */
   private final boolean isManaged;
 
   private volatile int status = STATUS_ACTIVE;
 
-  /** Set while the transaction is suspended. */
+  /** Gives a framework its state back at the resume. It is set while this is suspended. */
   volatile Runnable resumeInFramework;
 
   CovenantTransaction(CovenantTransactionManager transactions, Core core, boolean isManaged) {
@@ -151,7 +151,7 @@ public final class CovenantTransaction implements Transaction {
     scope.tree.emitted();
   }
 
-  /** This scope. Inside a child, a use of its parent could mean either of the two, so it fails. */
+  /** Returns this scope. Using a parent inside its child is ambiguous, so that fails. */
   private Scope own() {
     CovenantTransaction current = transactions.getTransaction();
     if (current != null && current.scope != scope && current.scope.isWithin(scope)) {
@@ -280,7 +280,7 @@ public final class CovenantTransaction implements Transaction {
     abort();
   }
 
-  /** Commits, or prepares for the caller. */
+  /** Commits. In a called service, it prepares the branches and writes the caller's receipt. */
   void finish() throws HeuristicMixedException, UnknownOutcomeException {
     beginEnd();
     int outcome = STATUS_ROLLEDBACK;

@@ -136,9 +136,7 @@ public final class CovenantTransactionManager
     return transaction;
   }
 
-  /**
-   * Rolls back a managed transaction unless it has ended, and whatever its code left on the thread.
-   */
+  /** Rolls back a managed transaction that has not ended, and what its code left on the thread. */
   void abandon(CovenantTransaction managed) {
     CovenantTransaction left = bind(null);
     if (managed.isActive()) {

@@ -29,7 +29,7 @@ final class Enlisted {
   final XAResource xa;
   final XaId id;
 
-  /** Whether every use is known, so that {@link #usedIn} is exact. */
+  /** The library sees every use, so {@link #usedIn} is the scope that used the branch last. */
   volatile boolean isWatched;
 
   volatile Phase phase = Phase.NEW;
@@ -38,7 +38,7 @@ final class Enlisted {
   /** An XA call has failed, so the connection should not serve another transaction. */
   volatile boolean hasXaFailure;
 
-  /** The resource has ended it against the decision, or may have. */
+  /** The resource has ended the branch against the decision by a heuristic, or may have. */
   volatile boolean isAgainst;
 
   private final State state;
@@ -73,7 +73,7 @@ final class Enlisted {
             || isOracles(type.getSuperclass()));
   }
 
-  /** Ends the work for a commit. A cut of its connection may have rolled the branch back. */
+  /** Ends the work for a commit. Throws if aborting the connection has rolled the branch back. */
   void endForCommit() {
     if (phase == Phase.DONE) {
       String why = "the connection to " + resource.name() + " was closed";
@@ -134,7 +134,7 @@ final class Enlisted {
     }
   }
 
-  /** Returns false if the branch may still be prepared. A scan then finishes it. */
+  /** Commits or rolls back. Returns false if that is left to the scans of {@link Recovery}. */
   boolean finish(boolean commits) {
     Exception error = resource.recovery.finish(xa, id, commits);
     hasXaFailure |= error != null;
@@ -153,7 +153,7 @@ final class Enlisted {
     return isOver;
   }
 
-  /** It never throws, because the other branches must roll back too. */
+  /** Rolls back and never throws, because the other branches must roll back too. */
   void rollBack() {
     if (phase == Phase.DONE) {
       return;

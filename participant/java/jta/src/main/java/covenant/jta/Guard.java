@@ -53,7 +53,7 @@ final class Guard implements InvocationHandler {
   final Object proxy;
   final SettingCalls settingCalls;
 
-  /** Where the rows were added that wait in a statement's batch. */
+  /** The scopes that have added the rows that wait in this statement's batch. */
   final List<Scope> batchedIn = new ArrayList<>(0);
 
   /** The first text in that batch. */
@@ -62,7 +62,7 @@ final class Guard implements InvocationHandler {
   /** Whether MySQL or MariaDB would commit at a statement of that batch. */
   boolean batchCommits;
 
-  /** What made this object; null for the connection. */
+  /** The guard of the JDBC object that made this one. It is null for the connection. */
   private final Guard parent;
 
   /** The text that was prepared or executed last, or that gave this result. It may be null. */
@@ -80,7 +80,7 @@ final class Guard implements InvocationHandler {
     this.proxy = Proxy.newProxyInstance(Guard.class.getClassLoader(), new Class<?>[] {type}, this);
   }
 
-  /** Its statements name {@code front} as their connection, unless that is null. */
+  /** Guards a connection. Its statements name {@code front} as theirs, unless that is null. */
   static Guard of(Handle handle, Connection front) {
     Connection target = handle.own != null ? handle.own : handle.tie.branch().connection();
     Guard guard = new Guard(handle, Connection.class, target, null, null);
@@ -92,7 +92,7 @@ final class Guard implements InvocationHandler {
     return (Connection) of(handle, null).proxy;
   }
 
-  /** As a call of the proxy, without the way through it. */
+  /** Has the effect of calling the method on the proxy. */
   Object call(Method method, Object[] arguments) throws Throwable {
     return invoke(proxy, method, arguments);
   }
@@ -130,7 +130,7 @@ final class Guard implements InvocationHandler {
     }
   }
 
-  /** Tools log a statement by its text, but that of a connection may have its URL. */
+  /** Tools log a statement by its toString. A connection's is hidden, as it may have the URL. */
   private String describe() {
     Handle.Tie tie = handle.tie;
     if (tie == null && target instanceof Statement) {
@@ -139,7 +139,10 @@ final class Guard implements InvocationHandler {
     return "a JDBC object in " + handle.source.name() + (tie == null ? "" : " of " + tie.origin());
   }
 
-  /** Reading a result does not, so that a loop over its rows may run a transaction for each. */
+  /**
+   * Whether a call goes to the thread's transaction. Reading a result does not, so that a loop over
+   * its rows may run a transaction for each.
+   */
   private boolean needsTransaction(String name, Object[] arguments) {
     if (isConnection() && (handle.isClosed || NEUTRAL.contains(name))) {
       return false;
@@ -230,7 +233,7 @@ final class Guard implements InvocationHandler {
     return parent == null;
   }
 
-  /** Whether this object has a type itself. */
+  /** Whether the proxy itself has the type, so that nothing needs to be unwrapped. */
   boolean is(Object type) {
     return ((Class<?>) type).isInstance(proxy);
   }
@@ -251,7 +254,7 @@ final class Guard implements InvocationHandler {
             || method.equals("addBatch"));
   }
 
-  /** The text that a call belongs to, or one of its kind if the driver writes it. Else null. */
+  /** A call's SQL, or a keyword such as SELECT if the driver writes the SQL. Null if unknown. */
   String textOf(String method, Object[] arguments) {
     if (givesText(method, arguments)) {
       if (method.startsWith("execute")) {

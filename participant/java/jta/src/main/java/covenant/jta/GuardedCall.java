@@ -35,7 +35,7 @@ final class GuardedCall {
   }
 
   Object run() throws Throwable {
-    // These two are meant for a thread that interrupts the one with the lock.
+    // These two calls interrupt the thread that holds the lock, so they must not wait for it.
     if (name.equals("cancel") || name.equals("abort")) {
       return interrupt();
     }
@@ -174,8 +174,8 @@ final class GuardedCall {
   }
 
   /**
-   * Frameworks keep one connection for a parent and its children, so the thread's own transaction
-   * says whose SQL it is, if it has one.
+   * The scope that owns this call's SQL. Frameworks keep one connection for a parent and its
+   * children, so the thread's scope counts if it is in the same transaction.
    */
   private Scope scope() {
     CovenantTransaction current = origin.transactions.getTransaction();
@@ -191,8 +191,8 @@ final class GuardedCall {
   }
 
   /**
-   * A batch waits in the driver, where no savepoint covers it. So it could commit an aborted
-   * child's rows, or lose a parent's rows with a child.
+   * Refuses a batch with another scope's rows. Those wait in the driver, where no savepoint covers
+   * them, so an aborted child's rows could commit, or a parent's be lost with a child.
    */
   private void watchBatch(Guard.Kind kind) {
     List<Scope> batchedIn = guard.batchedIn;
@@ -291,7 +291,7 @@ final class GuardedCall {
     return result;
   }
 
-  /** MySQL's drivers bind a statement to the database in which it was made. */
+  /** Whether the call depends on the schema, to which MySQL's drivers bind a new statement. */
   private boolean needsSchema() {
     if (!guard.isConnection()) {
       return branch.isStarted && readsCatalog();
@@ -301,21 +301,21 @@ final class GuardedCall {
         : name.equals("getSchema");
   }
 
-  /** Searching a long text costs more than the rest of the call, and few texts need that. */
+  /** A single query in PostgreSQL sets none, which spares most texts a costly search. */
   private boolean maySetSavepoint(String sql) {
     boolean isOneQuery =
         branch instanceof PostgresBranch && sql.indexOf(';') < 0 && PostgresBranch.isQuery(sql);
     return !isOneQuery && SAVEPOINT.matcher(sql).find();
   }
 
-  /** Such a call may wait for a lock on a table, as a statement does. */
+  /** Whether the call reads metadata, and so may wait for a lock on a table as a statement does. */
   private boolean readsCatalog() {
     return guard.target instanceof DatabaseMetaData
         ? method.getReturnType() == ResultSet.class
         : guard.target instanceof Statement && name.endsWith("MetaData");
   }
 
-  /** The branch opens right afterwards, so that the setting applies to no other transaction. */
+  /** Runs SET TRANSACTION and opens the branch at once, so that no other transaction gets it. */
   private Object beforeOpening(Guard.Kind kind, String sql) throws Throwable {
     Object result = call(kind, sql);
     learn(kind, sql, result);
@@ -398,7 +398,7 @@ final class GuardedCall {
     return Guard.forward(guard.target, method, arguments);
   }
 
-  /** Frameworks translate the driver's own error, so it only gets a note for {@link Errors}. */
+  /** Attaches the reason for {@link Errors} to the driver's error, which frameworks need to see. */
   private void annotate(SQLException error) {
     String reason = null;
     if (branch.isConflict(error)) {
@@ -414,7 +414,7 @@ final class GuardedCall {
     }
   }
 
-  /** Knowing that saves PostgreSQL a round trip at the commit, and execute() does not tell. */
+  /** Whether execute() has changed rows. A known write saves PostgreSQL's commit a round trip. */
   private boolean hasChangedRows(String sql, Object result) throws SQLException {
     return Boolean.FALSE.equals(result)
         && branch instanceof PostgresBranch

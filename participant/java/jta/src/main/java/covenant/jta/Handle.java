@@ -8,8 +8,8 @@ import java.util.Set;
 import java.util.concurrent.locks.ReentrantLock;
 
 /**
- * What one call of getConnection returned, and which transaction it works for. One that was taken
- * outside a transaction has a connection of its own, which it lends to each one that uses it.
+ * What one call of getConnection returned, and which transaction it works for. A handle that was
+ * taken outside a transaction has its own connection, which can become a transaction's branch.
  */
 final class Handle {
   private static final Set<String> SETTERS =
@@ -24,7 +24,7 @@ final class Handle {
   private enum Uncommitted {
     NOTHING,
     READS,
-    /** It may have changed or locked something. */
+    /** A statement may have changed or locked something. */
     WORK,
     WRITES
   }
@@ -32,13 +32,13 @@ final class Handle {
   final CovenantDataSource source;
   final Seat seat;
 
-  /** Null if it was taken inside a transaction. */
+  /** The pool's connection. It is null if the handle was taken inside a transaction. */
   final Connection own;
 
   /** Held while {@link #own} sends, so that no transaction begins on it meanwhile. */
   final ReentrantLock sending = new ReentrantLock();
 
-  /** Null while {@link #own} works outside any transaction. */
+  /** The branch that gets the calls. It is null while {@link #own} is outside any transaction. */
   volatile Tie tie;
 
   volatile boolean isClosed;
@@ -46,16 +46,16 @@ final class Handle {
   /** {@link #own} runs the application's own transactions, and joins no other. */
   volatile boolean isApart;
 
-  /** A framework has bound it to one transaction, as that of a suspended method's entities. */
+  /** A framework owns the handle, so it stays with its transaction even while that is suspended. */
   volatile boolean isFrameworks;
 
-  /** It has written in a transaction. This is known only with a {@link ConnectionHook}. */
+  /** The handle has written in a transaction. This is known only with a {@link ConnectionHook}. */
   volatile boolean hasWritten;
 
   private final boolean hasOtherLogin;
   private volatile Uncommitted uncommitted = Uncommitted.NOTHING;
 
-  /** The application has changed the session, so another one cannot replace it. */
+  /** The application has changed the session's settings, so no other session can replace it. */
   private volatile boolean hasSettings;
 
   Handle(Branch branch, CovenantTransaction origin, Seat seat) {
@@ -90,7 +90,7 @@ final class Handle {
           throw transaction.core.state.fail(e);
         }
       }
-      transaction.core.adopt(source, own, branch -> lendTo(branch, transaction), this::end);
+      transaction.core.adopt(source, own, branch -> tieTo(branch, transaction), this::end);
       if (tie != null) {
         return true;
       }
@@ -108,7 +108,7 @@ final class Handle {
     return false;
   }
 
-  private void lendTo(Branch branch, CovenantTransaction transaction) {
+  private void tieTo(Branch branch, CovenantTransaction transaction) {
     branch.sharing.belongTo(seat);
     tie = new Tie(branch, transaction);
   }
@@ -139,13 +139,13 @@ final class Handle {
     }
   }
 
-  /** Whether its calls go where they do now, whichever transaction the thread has. */
+  /** Whether calls keep their present destination, whichever transaction the thread has. */
   boolean ignoresThread() {
     Tie now = tie;
     return isApart || (isFrameworks && now != null && !now.branch.state.hasEnded);
   }
 
-  /** Whether it had only the session of a transaction that has ended. */
+  /** Whether the handle has no connection of its own, and its transaction has ended. */
   boolean isLeftOver() {
     return own == null && tie.branch.state.hasEnded;
   }
@@ -165,7 +165,10 @@ final class Handle {
     return transaction.core.state.fail("CANNOT_JOIN", why.formatted(source.name(), problem));
   }
 
-  /** Throws if a thread without a transaction would take this one's work for committed. */
+  /**
+   * Throws if a thread without a transaction would take its SQL for committed, although it runs in
+   * an open branch: one on the own connection, or one whose transaction this thread has suspended.
+   */
   void checkUseOutside() {
     Tie now = tie;
     if (now != null
@@ -179,7 +182,7 @@ final class Handle {
     }
   }
 
-  /** Learns from a call of the own connection outside any transaction. */
+  /** Notes how a call outside any transaction changes the own connection's settings and work. */
   void called(String method, Object[] arguments) throws SQLException {
     hasSettings |= SETTERS.contains(method);
     if (method.equals("commit")
@@ -191,7 +194,7 @@ final class Handle {
     }
   }
 
-  /** Learns of a statement outside any transaction. Its text is null if it is not known. */
+  /** Notes a statement outside any transaction. Its text is null if it is not known. */
   void willRun(String sql) throws SQLException {
     String first = sql == null ? null : new SqlText(sql, SqlText.Dialect.STANDARD).token();
     hasSettings |= "SET".equals(first) || "USE".equals(first);
@@ -209,7 +212,7 @@ final class Handle {
     }
   }
 
-  /** A connection that works for a branch stays with it until its end. */
+  /** Closes the handle. A connection that is a branch returns to its pool at that branch's end. */
   synchronized void close() throws SQLException {
     isClosed = true;
     if (tie == null) {

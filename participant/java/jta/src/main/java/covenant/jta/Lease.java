@@ -8,7 +8,7 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.util.concurrent.atomic.AtomicBoolean;
 
-/** A borrowed connection. It goes back to its pool exactly once, either clean or dead. */
+/** A borrowed connection. It goes back exactly once: either clean, or "cut", that is, aborted. */
 final class Lease {
   final Connection connection;
 
@@ -58,10 +58,7 @@ final class Lease {
     }
   }
 
-  /**
-   * Ends the session, from any thread. Whoever waits on it gets an error, and the server rolls
-   * back.
-   */
+  /** Ends the session, from any thread. A waiting call gets an error, and the server rolls back. */
   void cut() {
     if (!isOver.compareAndSet(false, true)) {
       return;

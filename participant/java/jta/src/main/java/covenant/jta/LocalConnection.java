@@ -33,30 +33,32 @@ final class LocalConnection implements InvocationHandler {
           Proxy.newProxyInstance(
               Guard.class.getClassLoader(), new Class<?>[] {Connection.class}, this);
 
-  /** They are repeated on each session that this connection takes. */
+  /** The setters that were called. They are repeated on each session that this connection takes. */
   private final Map<String, Setting> settings = new LinkedHashMap<>();
 
   private Owner owner = Owner.APPLICATION;
 
-  /** Both are null while there is no session. */
+  /** The handle and its guard are both null while there is no session. */
   private volatile Handle handle;
 
   private volatile Guard guarded;
   private volatile boolean isClosed;
 
-  /** The transaction in which it last made a statement. */
+  /** The transaction in which this connection last made a statement. */
   private CovenantTransaction workedFor;
 
   /** The transaction in which somebody set auto-commit before any statement. */
   private CovenantTransaction begunIn;
 
-  /** The last transaction whose managers were found not to own it. */
+  /** The last transaction whose managers were found not to own this connection. */
   private CovenantTransaction apartFrom;
 
   /** Gets the calls while a manager that knows nothing of Covenant uses this one. Else null. */
   private LocalConnection substitute;
 
+  /** The substitute has work that it has neither committed nor rolled back, so it stays open. */
   private boolean isSubstituteBusy;
+
   private boolean hasLeft;
 
   private LocalConnection(CovenantDataSource source, ConnectionHook hook) {
@@ -166,10 +168,7 @@ final class LocalConnection implements InvocationHandler {
     return use(current, method, arguments);
   }
 
-  /**
-   * The other manager's commit would end a part of this transaction, so it gets a session of its
-   * own.
-   */
+  /** Opens a separate session for the other manager, whose commit must not end the branch. */
   private LocalConnection substitute(CovenantTransaction current) throws SQLException {
     if (substitute == null) {
       LocalConnection other = new LocalConnection(source, hook);
@@ -289,9 +288,7 @@ final class LocalConnection implements InvocationHandler {
     return !hasOwnSession() || (handle.tie == null && handle.own.getAutoCommit());
   }
 
-  /**
-   * A lazy proxy passes a manager's settings on only now, so they need not be the application's.
-   */
+  /** Asks the hook who owns the connection. A lazy proxy's late settings may be a manager's. */
   private void findOwner(CovenantTransaction current) throws Throwable {
     boolean hasBegun = current.equals(begunIn);
     begunIn = null;

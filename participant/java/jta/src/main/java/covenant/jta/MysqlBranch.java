@@ -15,9 +15,9 @@ import java.util.regex.Pattern;
 
 /**
  * An XA transaction in MySQL or MariaDB. There a failed statement undoes only itself, and the
- * branch could be prepared with half its work. So the errors of the application count, except those
- * that frameworks catch on purpose. It is an ordinary transaction in test mode, and after a
- * statement that XA does not allow.
+ * branch could be prepared with half its work. So a failed statement keeps a global transaction
+ * from committing, unless frameworks cause that error on purpose. The branch is an ordinary
+ * transaction in test mode, and after a statement that XA does not allow.
  */
 final class MysqlBranch extends Branch {
   private static final Pattern SHARE = Pattern.compile("share", Pattern.CASE_INSENSITIVE);
@@ -26,7 +26,10 @@ final class MysqlBranch extends Branch {
   private final MysqlTimeouts timeouts = new MysqlTimeouts(this);
   private final LastingChanges lastingChanges = new LastingChanges(this);
   private final MysqlSessionRows sessionRows;
+
+  /** XA START has run, and XA END has not. */
   private boolean isActive;
+
   private boolean isXa;
   private boolean hasMadeSessionReadOnly;
   private long executions;
@@ -172,8 +175,8 @@ final class MysqlBranch extends Branch {
   }
 
   /**
-   * A partial effect matters more than a failed statement, so it is looked for first. It returns
-   * whether it has also inserted the proof.
+   * Throws if a change cannot be rolled back or, failing that, if a statement has failed. Returns
+   * whether it has also inserted the proof: the row that shows the agent that the branch committed.
    */
   private boolean check(boolean mayProve) throws SQLException {
     boolean hasProof;
@@ -207,10 +210,10 @@ final class MysqlBranch extends Branch {
   }
 
   /**
-   * It returns false for a warning, a wrong database or a missing right. The single steps then find
-   * the agent's tables, or the error that matters most. The check comes first, because a failure of
-   * the proof could roll the branch back. The session's row goes last, because a second DELETE
-   * would lock a gap.
+   * Checks the tables and inserts the proof, in one round trip to MariaDB. Returns false for a
+   * warning, a wrong database or a missing right, so that the caller repeats the steps one by one.
+   * The check comes first, because a failure of the proof could roll the branch back. The session's
+   * row is deleted last, because a second DELETE would lock a gap.
    */
   private boolean checkTablesWithProof() throws SQLException {
     MysqlHome home = source.home;
@@ -260,7 +263,7 @@ final class MysqlBranch extends Branch {
     isOpen = false;
   }
 
-  /** It must ask, because JDBC does not show the status flags of the server's answer. */
+  /** Whether the prepared branch is still tied to this session. JDBC does not show that flag. */
   private boolean isAttached() throws SQLException {
     String answer =
         isMariadb
@@ -291,9 +294,9 @@ final class MysqlBranch extends Branch {
   }
 
   /**
-   * Comes before an execution. A part of a batch or of a text cannot be sent again, so the branch
-   * does not wait for the server's refusal there. A text may stop before the statement that would
-   * commit, so it must be the first. The drivers send a whole batch even after an error.
+   * Leaves XA before a batch or a text of several statements that would commit by itself. A part of
+   * those cannot be sent again, so the server's refusal would come too late. A text may stop before
+   * that statement, so it must be the branch's first. A batch is sent whole even after an error.
    */
   void beforeExecution(String sql, boolean batchCommits) {
     executions++;
@@ -310,7 +313,7 @@ final class MysqlBranch extends Branch {
     }
   }
 
-  /** Whether a statement that XA has refused without any effect can be sent again now. */
+  /** Leaves XA if a statement was refused only because of XA. Returns whether to send it again. */
   boolean makesWayFor(String sql, SQLException refusal) {
     if (refusal.getErrorCode() == MysqlErrors.NO_TEMPORARY_TABLE_IN_XA && !isMariadb) {
       // The server would not commit here, so there must be no earlier statement.

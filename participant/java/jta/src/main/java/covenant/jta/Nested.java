@@ -22,7 +22,7 @@ public final class Nested implements AutoCloseable {
   private final CovenantTransaction transaction;
   private final NestingHook.Child framework;
 
-  /** What the thread had before. */
+  /** The thread's transaction before this child began, which the thread gets back at the end. */
   private final CovenantTransaction outer;
 
   private final List<CompletableFuture<Void>> releases = new ArrayList<>();
@@ -127,7 +127,7 @@ public final class Nested implements AutoCloseable {
     }
   }
 
-  /** Returns why the child could not commit, or null. */
+  /** Commits or aborts the child. Returns why a wanted commit was refused, or null. */
   private AbortedException end(boolean wantsCommit) {
     hasEnded = true;
     List<Scope> ending = new ArrayList<>();
@@ -149,7 +149,7 @@ public final class Nested implements AutoCloseable {
     boolean hasUsedResource = !keeps && !ending.isEmpty() && core.resources.failIfUsedIn(scope);
     whenIdle(branches, branch -> branch.leaveChild(scope.depth, keeps));
     List<Scope> aborted = settle(ending, keeps);
-    // The parent may want the same rows next. Before the release, that wait would be a deadlock.
+    // Wait until the called services' branches are rolled back, or the parent could wait for them.
     Setup.await(releases);
     CovenantTransaction current = transaction.transactions.getTransaction();
     if (current == null || current.scope.isWithin(scope)) {
@@ -162,7 +162,7 @@ public final class Nested implements AutoCloseable {
     } finally {
       for (Scope one : aborted) {
         if (hasUsedResource) {
-          // A pool takes its session back in such a callback, and the branch is still open.
+          // These callbacks wait for the root, or a pool would take back an open branch's session.
           state.root.synchronizations.addAll(one.synchronizations);
         } else {
           one.synchronizations.afterCompletion(STATUS_ROLLEDBACK);
@@ -204,7 +204,7 @@ public final class Nested implements AutoCloseable {
     return failures.isEmpty() ? null : failures.get(0);
   }
 
-  /** A statement of another thread ends at the latest soon after the deadline. */
+  /** Runs a step on each branch after any running statement, which ends soon after the deadline. */
   private static void whenIdle(List<Branch> branches, Consumer<Branch> step) {
     for (Branch branch : branches) {
       branch.use.lock();

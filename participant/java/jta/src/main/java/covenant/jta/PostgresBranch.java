@@ -11,7 +11,9 @@ import java.util.List;
 import java.util.Set;
 
 /**
- * A branch in PostgreSQL. Auto-commit is off, so the driver sends BEGIN with the first statement.
+ * A branch in PostgreSQL. The setting covenant.branch, its open flag, lasts until the transaction
+ * ends, so a missing flag shows a COMMIT or ROLLBACK of the application. Its proof is a row that
+ * commits with the branch, from which the agent learns that the branch has committed.
  */
 final class PostgresBranch extends Branch {
   private static final Set<String> CONFLICTS = Set.of("40001", "40P01", "55P03");
@@ -19,13 +21,13 @@ final class PostgresBranch extends Branch {
   private static final String IN_FAILED_TRANSACTION = "25P02";
   private static final String NO_SUCH_OBJECT = "42704";
 
-  /** These take the snapshot, so that a SELECT of the library before them changes nothing. */
+  /** These statements take the snapshot anyway, so the library may send a SELECT before them. */
   private static final Set<String> QUERIES =
       Set.of("SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "WITH");
 
   private static final Set<String> AT_SAVEPOINTS = Set.of("SAVEPOINT", "RELEASE", "ROLLBACK");
 
-  /** No such setting exists, so reading it fails, and the server skips the rest of the text. */
+  /** No such setting exists. CHECK reads it in order to fail when the open flag is gone. */
   private static final String ENDED = "covenant.ended_by_application";
 
   private static final String CHECK =
@@ -63,13 +65,13 @@ final class PostgresBranch extends Branch {
           + " coalesce(nullif(?, ''), (SELECT identity FROM covenant_agent.identity)));"
           + (" SELECT " + RESTORE_LOCK_TIMEOUT);
 
-  /** More than savepoints has run, or is about to. Until then the branch holds no lock. */
+  /** A statement other than about savepoints has run or is about to, so locks may be held. */
   private boolean hasWork;
 
-  /** Until the first query, the application may choose its isolation level, or lock a table. */
+  /** A query has taken the snapshot or is about to, so the isolation level can no longer change. */
   boolean hasQuery;
 
-  /** What the prepare has found, if that can spare the agent its look. */
+  /** What the prepare has read in the agent's place, or null. See {@link Attestations}. */
   String attestation;
 
   private SQLException lastError;
@@ -249,7 +251,7 @@ final class PostgresBranch extends Branch {
     }
   }
 
-  /** For a branch of which only the server knew that it must be listed. */
+  /** Prepares a branch that seemed to have only read, unless that makes too many databases. */
   private void prepareIfRoom(String prove, String prepare) throws SQLException {
     mustBeListed = true;
     // The branch's name has replaced the open flag, so a rollback must not look for the flag.
@@ -301,7 +303,7 @@ final class PostgresBranch extends Branch {
     return count;
   }
 
-  /** A fatal error may come after a commit, and one of the class 08 may be a pooler's. */
+  /** Whether the server surely refused. A fatal error or a pooler's may follow a commit. */
   static boolean isRefusal(SQLException error) {
     return sqlState(error).matches("(?!08|57P|58|XX|99).{5}");
   }
@@ -343,6 +345,7 @@ final class PostgresBranch extends Branch {
   @Override
   AbortedException meaning(SQLException error) {
     String said = " (" + error.getMessage() + "); ";
+    String cannotPrepare = name + " cannot prepare" + said;
     return switch (sqlState(error)) {
       case IN_FAILED_TRANSACTION -> swallowed(lastError);
       case "CV001", "3F000" -> wrongDatabase(error);
@@ -356,19 +359,13 @@ final class PostgresBranch extends Branch {
       case "55000" ->
           new TransactionAbortedException(
               "PREPARE_DISABLED",
-              name
-                  + " cannot prepare"
-                  + said
-                  + "set max_prepared_transactions above 0, and restart it",
+              cannotPrepare + "set max_prepared_transactions above 0, and restart it",
               error);
       case "53200" ->
           new TransactionAbortedException(
               "TOO_MANY_PREPARED",
-              name
-                  + " cannot prepare"
-                  + said
-                  + "raise max_prepared_transactions, or look for old ones with `covenant"
-                  + " in-doubt`",
+              cannotPrepare
+                  + "raise max_prepared_transactions, or look for old ones with `covenant in-doubt`",
               error);
       default -> null;
     };

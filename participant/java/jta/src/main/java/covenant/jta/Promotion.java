@@ -13,7 +13,7 @@ final class Promotion {
   private final Setup setup;
   private final State state;
 
-  /** Held while the coordinator is asked. The core's monitor is not, so a rollback never waits. */
+  /** Held instead of the monitor while the coordinator is asked, so that a rollback never waits. */
   private final ReentrantLock asking = new ReentrantLock();
 
   /**
@@ -31,10 +31,10 @@ final class Promotion {
   /** A timeout that applies only once the transaction is global. */
   volatile long timeoutMs = Limits.NONE;
 
-  /** Null if an XAResource came first, or nothing did. */
+  /** The branch that was used first. It is null if an XAResource came first, or nothing did. */
   private volatile Branch first;
 
-  /** The transaction has become global, and nobody has set about telling the first branch. */
+  /** The transaction has become global, and no thread has begun to announce the first branch. */
   private final AtomicBoolean isFirstDue = new AtomicBoolean();
 
   private String firstName;
@@ -116,7 +116,7 @@ final class Promotion {
     }
   }
 
-  /** If this fails, so does the whole transaction. */
+  /** Makes the transaction global. If that fails, so does the whole transaction. */
   void becomeGlobal() {
     widen();
     announceFirstDuring(null);
@@ -292,7 +292,7 @@ final class Promotion {
     return Math.max(1, NANOSECONDS.toMillis(until - usedAt));
   }
 
-  /** Without an entry it names no log, so no coordinator accepts it. */
+  /** Without an entry the result names no log, so no coordinator accepts it. */
   private Global wholeBy(Directory.Entry entry) {
     long created = entry == null ? System.currentTimeMillis() : entry.msAt(usedAt);
     String log = entry == null ? Global.NO_LOG : entry.log();
@@ -304,7 +304,7 @@ final class Promotion {
     return wholeOrNone().writeContext(child);
   }
 
-  /** In test mode it names no log. */
+  /** As {@link Core#whole}, but in test mode the result names no log. */
   Global wholeOrNone() {
     return state.isTest ? wholeBy(null) : whole;
   }

@@ -40,10 +40,10 @@ final class Recovery {
 
   /**
    * The last failure to finish a branch. By X/Open, XAER_RMERR from a commit means a rollback, but
-   * drivers also give it for failures that pass. So it is doubtful until the next listing.
+   * drivers also give it for passing failures. Such a note is doubtful until the next recover().
    */
   private record Note(Xid xid, Exception error, boolean isDoubtful) {
-    /** What is left of it after a listing that began later; null if nothing is. */
+    /** The note that remains after a later recover() has or has not listed the branch, or null. */
     Note after(boolean isListed) {
       if (isListed || XaErrors.heuristic(error) != null) {
         return new Note(xid, error, false);
@@ -57,7 +57,7 @@ final class Recovery {
     }
   }
 
-  /** A prepared branch whose own connection waits for its end, and what frees that connection. */
+  /** A prepared branch that keeps its connection, and the step that frees that connection. */
   private record Held(Enlisted branch, Runnable release) {}
 
   private final String name;
@@ -76,7 +76,7 @@ final class Recovery {
   /** Until this time, by System.nanoTime, the scans come at the short period. */
   private volatile long hurryUntil = System.nanoTime();
 
-  /** What was logged last; null while the scans work. */
+  /** Why the last scan failed. It is null while the scans work. */
   private String problem;
 
   /** The coordinator's clock in its last answer; 0 before the first. */
@@ -241,7 +241,7 @@ final class Recovery {
     }
   }
 
-  /** A second scan shows operators the result at once, and H2 rolls back one branch per scan. */
+  /** Repeats scans that had work: operators see the result at once, and H2 undoes one per scan. */
   private void scanWhileItHelps() throws InterruptedException {
     try {
       Set<String> before;
@@ -277,7 +277,7 @@ final class Recovery {
   }
 
   private Map<String, Xid> listWithNotes(XAResource xa) throws Exception {
-    // Only what was prepared before the listing can be missed in it.
+    // A branch that is not listed has ended only if it was prepared before the listing began.
     List<String> waiting = new ArrayList<>(held.keySet());
     Map<String, Note> earlier = new HashMap<>(notes);
     Map<String, Xid> listed = connection.call("recover()", () -> list(xa));
@@ -294,7 +294,7 @@ final class Recovery {
     return listed;
   }
 
-  /** Returns the ids that it was told to finish. */
+  /** Scans once, and returns the ids of the branches that the coordinator said to finish. */
   private Set<String> scan() throws Exception {
     XAResource xa = connection.resource();
     Map<String, Xid> listed = listWithNotes(xa);
@@ -361,7 +361,7 @@ final class Recovery {
     var request = ScanResourceRequest.newBuilder().setResource(name).setScan(scan).build();
     ScanResourceResponse answer = setup.client.scanResource(request, description(), ANSWER_TIMEOUT);
     answered = millis(answer);
-    // So an idle listener, which needs an XA id for every poll, never has to ask.
+    // An idle listener needs an XA id for every poll. This answer spares it a request for that.
     setup.directory.keep(name, answer);
     return answer;
   }
@@ -378,7 +378,7 @@ final class Recovery {
     String id = XaId.textOf(xid);
     String what = commits ? "commit()" : "rollback()";
     Held own = held.get(id);
-    // Its own connection may be dead, so after a failure the two connections take turns.
+    // The branch's own connection may be dead, so after a failure it takes turns with the scans'.
     if (own != null && !own.branch.hasXaFailure) {
       own.branch.hasXaFailure = true;
       if (connection.call(what, () -> finish(own.branch.xa, own.branch.id, commits)) == null) {

@@ -49,7 +49,7 @@ final class Scope {
     return this == other || (parent != null && parent.isWithin(other));
   }
 
-  /** The scope that has this one's work now. */
+  /** The scope that owns this one's work now: a committed child's work belongs to its parent. */
   Scope heir() {
     return phase == Phase.COMMITTED ? parent.heir() : this;
   }

@@ -16,28 +16,28 @@ import java.util.Set;
 final class Seat {
   volatile boolean isClosed;
 
-  /** It has run a statement that sets nothing, or had a session of its own. */
+  /** The seat has run a statement that sets nothing, or has had a session of its own. */
   volatile boolean hasWorked;
 
-  /** SQL has chosen its schema since the last setter, which must not be repeated then. */
+  /** SQL has chosen the schema since the last JDBC setter, so that setter must not be repeated. */
   volatile boolean hasSchemaBySql;
 
-  /** The application's DataSource is choosing its settings. */
+  /** The application's DataSource is choosing this seat's settings right now. */
   volatile boolean isBeingSetUp;
 
-  /** What another connection of its DataSource has, until its first statement. Else null. */
+  /** The settings that the DataSource chooses, until the first statement gets them. Else null. */
   volatile PoolHooks.Origin origin;
 
-  /** The transaction that the application takes it to be in. */
+  /** The transaction that the application believes this seat to be in. */
   volatile DeferredChecks.Turn turn = new DeferredChecks.Turn();
 
-  /** What it has set on the session that it has to itself. */
+  /** The names of the settings that the seat has changed on the session that it has to itself. */
   private final Set<String> onOwn = new HashSet<>();
 
-  /** The values that it must get on its next session. */
+  /** By name, the values that the seat must get on its next session. */
   private final Map<String, String> carried = new HashMap<>();
 
-  /** What its own session had before it got those. */
+  /** By name, what the seat's own session had before it got the carried values. */
   private final Map<String, String> found = new HashMap<>();
 
   synchronized Set<String> onOwn() {
@@ -73,7 +73,7 @@ final class Seat {
     }
   }
 
-  /** Learns from a call that has succeeded. */
+  /** Notes which settings a successful call has changed. */
   synchronized void ran(List<Step> steps, boolean isSql, boolean isOnOwn) {
     for (Step step : steps) {
       String name = step.name();
@@ -90,7 +90,7 @@ final class Seat {
     }
   }
 
-  /** Reads what it has set on its own session, before another one takes that one's place. */
+  /** Reads the settings of the seat's own session, to carry them to the one that replaces it. */
   void pack(Handle handle, boolean isIdle) throws SQLException {
     for (String name : onOwn()) {
       if (!carried().containsKey(name)) {
@@ -102,7 +102,7 @@ final class Seat {
     }
   }
 
-  /** Gives its own session what it carries. Unless that is idle, a rollback may yet undo it. */
+  /** Writes the carried values to the own session. If it is not idle, a rollback may undo them. */
   void unpack(Handle handle, boolean isIdle) throws SQLException {
     Map<String, String> values = carried();
     if (values.isEmpty()) {

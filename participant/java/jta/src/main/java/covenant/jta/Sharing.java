@@ -12,9 +12,9 @@ import java.util.Set;
 import java.util.function.Predicate;
 
 /**
- * Lets each connection keep what it has set, while all share the session of one branch. What a
- * connection has not set stays shared. The caller holds {@link Branch#use}.
- * docs/internals/tenants.md has the algorithm, which all libraries follow.
+ * Lets each connection of the application, a {@link Seat}, keep its own settings while all share
+ * the session of one branch. What a seat has not set stays shared. The caller holds {@link
+ * Branch#use}. docs/internals/tenants.md has the algorithm, which all libraries follow.
  */
 final class Sharing {
   /** One seat's value of one setting. */
@@ -25,19 +25,19 @@ final class Sharing {
     boolean isRead;
     boolean isLocal;
 
-    /** The DataSource has chosen it for that seat alone. */
+    /** The application's DataSource made this change while it set the seat up. */
     boolean isHooked;
 
-    /** Its seat has set another lasting value since, which a rollback may have undone. */
+    /** The seat has set another lasting value since, which a rollback may have undone. */
     boolean isReplaced;
 
-    /** Its place among changes and savepoints. It is 0 if the seat came with it. */
+    /** The position among changes and savepoints. It is 0 if the seat came with the value. */
     long time;
 
-    /** Where its connection was taken, if it came before that one's first work. Else null. */
+    /** The scope in which the seat was taken, if this change preceded its first work. Else null. */
     Scope setUpIn;
 
-    /** The same seat's change that it has replaced, or null. */
+    /** The same seat's previous change of this setting, or null. */
     Change earlier;
   }
 
@@ -45,15 +45,17 @@ final class Sharing {
 
   private final Branch branch;
   private final boolean isMysql;
+
+  /** By seat and by setting, the newest change that no rollback has undone. */
   private final Map<Seat, Map<String, Change>> chosen = new HashMap<>();
 
-  /** What the session has now. */
+  /** By setting, the change that is in effect in the session now. */
   private Map<String, Change> actual = new HashMap<>();
 
-  /** What it would have after a commit. */
+  /** By setting, the change that would be in effect after a commit. */
   private Map<String, Change> lasting = new HashMap<>();
 
-  /** What it came with. */
+  /** By setting, the value that the session had before any seat changed it. */
   private final Map<String, String> base = new HashMap<>();
 
   private final Map<Object, Savepoint> savepoints = new HashMap<>();
@@ -63,10 +65,10 @@ final class Sharing {
   /** The seat whose own connection the branch runs on, or null if the branch borrowed one. */
   private Seat owner;
 
-  /** What the session had before the DataSource chose for a later seat. */
+  /** By setting, what was in effect before the DataSource set up a further seat. */
   private final Map<String, Change> beneathHooks = new HashMap<>();
 
-  /** The last turn that has called a function, which may have changed any setting. Or null. */
+  /** The seat's transaction that last called a function, which may have set anything. Or null. */
   DeferredChecks.Turn caller;
 
   private final DeferredChecks checks;
@@ -92,7 +94,7 @@ final class Sharing {
     if (!chosen.containsKey(seat)) {
       seat.carried().forEach((name, value) -> know(add(seat, name), value));
     }
-    // A failed transaction takes a rollback, but no statement of ours.
+    // A failed transaction accepts a rollback, but would refuse the statements below.
     if (!steps.isEmpty() && steps.get(0).action() == Action.ROLL_BACK) {
       return;
     }
@@ -113,7 +115,7 @@ final class Sharing {
         }
       }
     } catch (SQLException e) {
-      // The application's own statement would have met these too.
+      // The transaction had failed before, so the application's statement would get this error.
       if (Branch.sqlState(e).equals("25P02")) {
         throw e;
       }
@@ -121,7 +123,7 @@ final class Sharing {
     }
   }
 
-  /** Gives a new seat what its DataSource has chosen, unless a statement has set that. */
+  /** Gives a new seat the settings that its DataSource chooses, except those that SQL has set. */
   private void takeOrigin(Seat seat) throws SQLException {
     PoolHooks.Origin origin = seat.origin;
     if (origin == null) {
@@ -141,7 +143,7 @@ final class Sharing {
     }
   }
 
-  /** Other seats must get back what the session has, and so must the pool. */
+  /** Saves a setting that the DataSource will change, for the other seats and for the pool. */
   private void beforeHook(String name) throws SQLException {
     Change now = actual.get(name);
     if (now == null) {
@@ -176,7 +178,7 @@ final class Sharing {
     return values;
   }
 
-  /** Learns from a statement that sets nothing. */
+  /** Notes that a seat has run a statement that sets nothing. */
   void ran(Seat seat, String sql) {
     seat.hasWorked = true;
     caller = sql != null && Recorder.CALL.matcher(sql).lookingAt() ? seat.turn : caller;
@@ -187,7 +189,7 @@ final class Sharing {
   /** As {@link DeferredChecks#beforeCommit}. */
   void beforeCommit() {
     try {
-      // The DataSource would have taken its role back, which may lack the agent's tables' rights.
+      // A role that the DataSource has set may lack the rights on the agent's tables, so reset it.
       if (!isMysql && actual.containsKey("role") && actual.get("role").isHooked) {
         branch.checkStatements();
         before(new Seat(), List.of(), null);
@@ -206,6 +208,7 @@ final class Sharing {
     return lacksSnapshot() && sql != null && sql.matches("(?i)\\s*SET\\s[^;]*;?\\s*");
   }
 
+  /** Writes to the session each setting in which it differs from what this seat must see. */
   private void sit(Seat seat) throws SQLException {
     Map<String, String> wrong = new HashMap<>();
     Map<String, Change> wanted = new HashMap<>(chosen.getOrDefault(seat, Map.of()));
@@ -244,7 +247,7 @@ final class Sharing {
     return seat == owner || !seat.isClosed;
   }
 
-  /** Learns from a call that has succeeded, on a connection that was taken in {@code origin}. */
+  /** Records the changes of a successful call. The seat was taken in the scope {@code origin}. */
   void after(Seat seat, List<Step> steps, boolean isSql, Scope origin) {
     seat.ran(steps, isSql, seat == owner);
     chosen.keySet().removeIf(one -> one != seat && !isNeeded(one));
@@ -273,7 +276,7 @@ final class Sharing {
     readWhatMayGetLost(seat);
   }
 
-  /** After a failed statement it would be too late to ask. */
+  /** Reads the new values that may be needed later, before a failed statement prevents that. */
   private void readWhatMayGetLost(Seat seat) {
     boolean mayBeUndone = withSavepoints.stream().anyMatch(one -> one != seat);
     try {
@@ -288,7 +291,7 @@ final class Sharing {
     }
   }
 
-  /** Follows a savepoint. The seat is null for that of a child, whose key is its depth. */
+  /** Notes the settings at a savepoint. For a child's, the key is its depth and the seat null. */
   void savepointSet(Object key, Seat by) {
     if (branch instanceof PostgresBranch) {
       savepoints.put(key, new Savepoint(time, Map.copyOf(actual), Map.copyOf(lasting)));
@@ -303,7 +306,7 @@ final class Sharing {
     undone(savepoints.get(key), change -> change.seat == by);
   }
 
-  /** Nobody would set up a connection again that was taken in the child, so that part stays. */
+  /** Undoes a child's changes, but keeps the set-up of seats taken in it: nobody repeats that. */
   void childAborted(int depth) {
     undone(savepoints.get(depth), change -> change.setUpIn == null || change.setUpIn.depth < depth);
   }
@@ -327,8 +330,8 @@ final class Sharing {
   }
 
   /**
-   * Follows the transaction's end. A connection that is still open can no longer reset the session,
-   * so its settings are taken back. The owner gets its own.
+   * Cleans the session up after the transaction. A seat that is still open can no longer reset the
+   * session, so its settings are taken back. The owner's settings are restored.
    */
   void end(boolean hasRolledBack) throws SQLException {
     if (hasRolledBack && !isMysql) {

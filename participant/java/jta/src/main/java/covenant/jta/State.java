@@ -26,7 +26,7 @@ final class State {
   /** The only scope that may run SQL. */
   volatile Scope innermost = root;
 
-  /** Set once the transaction is known to be a victim. */
+  /** Set once the coordinator is known to have aborted the transaction to break a deadlock. */
   volatile DeadlockException deadlock;
 
   /** Set if a part of the work may have taken effect. No other error may hide it. */
@@ -109,9 +109,7 @@ final class State {
     return failure.get() != null || isLate();
   }
 
-  /**
-   * Makes sure that the transaction does not commit, even if the application swallows the error.
-   */
+  /** Makes sure that the transaction does not commit, even if the application catches the error. */
   AbortedException fail(AbortedException error) {
     failure.compareAndSet(null, own(error));
     return error;
@@ -186,7 +184,7 @@ final class State {
     return new ConflictException(why, cause);
   }
 
-  /** Returns false if there is no answer. */
+  /** Asks the coordinator about a deadlock, and notes one. Returns false if there is no answer. */
   private boolean ask(Throwable cause) {
     try {
       if (deadlock == null && isCoordinated()) {

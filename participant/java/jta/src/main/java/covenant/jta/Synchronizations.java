@@ -8,9 +8,7 @@ import java.util.List;
 import java.util.Objects;
 import java.util.stream.Stream;
 
-/**
- * A transaction's callbacks. The interposed ones run last before completion, and first after it.
- */
+/** A transaction's callbacks. Interposed ones run last before completion, and first after it. */
 final class Synchronizations {
   /** Also ends callbacks that register one another for ever. */
   private static final int MAX_SYNCHRONIZATIONS = 100_000;

@@ -2,12 +2,15 @@ package covenant.jta;
 
 import java.sql.SQLException;
 
-/** What a branch's session has been told about its transaction, and what a rollback may undo. */
+/**
+ * Tracks a branch's announcement: the statements that give its session the open flag, the timeouts
+ * and the label of a global transaction. A rollback to a savepoint may undo them.
+ */
 final class Told {
   /** Each level includes the ones before it. */
   private enum Level {
     NOTHING,
-    /** PostgreSQL's setting covenant.branch. It ends with the transaction, so it shows a commit. */
+    /** PostgreSQL's setting covenant.branch, which is gone after a COMMIT or a ROLLBACK. */
     OPEN_FLAG,
     TIMEOUTS,
     GLOBAL
@@ -16,7 +19,7 @@ final class Told {
   private final Branch branch;
   private Level now = Level.NOTHING;
 
-  /** What was told before any savepoint, so that no rollback undoes it. */
+  /** The level that was reached before any savepoint, so that no rollback to one undoes it. */
   private Level lasting = Level.NOTHING;
 
   private boolean hasSavepoint;
@@ -29,7 +32,7 @@ final class Told {
     return now != due();
   }
 
-  /** Tells an open session what it does not know yet, if it can take a statement. */
+  /** Sends the announcement if it is out of date, and the open branch can take a statement. */
   void catchUp() throws SQLException {
     Level due = due();
     if (now == due || !branch.isOpen) {
@@ -58,6 +61,7 @@ final class Told {
     return now != Level.NOTHING;
   }
 
+  /** Whether the open flag was set after a savepoint, so that a rollback to that may remove it. */
   boolean hasLateOpenFlag() {
     return hasOpenFlag() && lasting == Level.NOTHING;
   }

@@ -214,18 +214,14 @@ final class Work {
     return size;
   }
 
-  /**
-   * Older coordinators ignore whatever follows the tree, so a list without one gets an empty one.
-   */
+  /** Older coordinators ignore what follows the tree, so a list without one gets an empty one. */
   private static Branch with(Branch list, String word) {
     String text = list.getOperation().toStringUtf8();
     text += (text.contains(" tree:") ? " " : " tree: ") + word;
     return branch(list.getParticipant(), ByteString.copyFromUtf8(text));
   }
 
-  /**
-   * The received branches, as requests that have each database once and no list that is too long.
-   */
+  /** The received branches, as requests that have each database once and no overlong list. */
   List<List<Branch>> toRelease(Global whole) {
     List<List<Branch>> requests = new ArrayList<>();
     int most = Global.MAX_LISTED_BRANCHES;

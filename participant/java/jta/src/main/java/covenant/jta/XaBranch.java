@@ -11,8 +11,8 @@ import java.util.List;
 import java.util.Set;
 
 /**
- * The connection to a database that takes part as an XA resource. It lends the rules of JDBC to an
- * {@link Enlisted} branch, which prepares and commits.
+ * The connection to a database that takes part as an XA resource. This class checks the
+ * application's JDBC calls, and its {@link Enlisted} branch prepares and commits.
  */
 final class XaBranch extends PlainBranch {
   private static final Set<String> DEFINITIONS =
@@ -47,9 +47,9 @@ final class XaBranch extends PlainBranch {
   }
 
   /**
-   * Derby and SQL Server keep an unprepared branch and its locks after its connection has ended,
-   * and no scan lists it. A driver's own object could go on outside the branch, so it gets only the
-   * cut.
+   * Rolls back before the connection is aborted, because Derby and SQL Server would keep the
+   * unprepared branch and its locks, and recover() does not list it. An unwrapped connection is
+   * only aborted, because the application could go on using it outside the branch.
    */
   private void rollBackBeforeCut() {
     Runnable rollBack =
@@ -91,7 +91,7 @@ final class XaBranch extends PlainBranch {
     enlisted.isWatched = !isUnwrapped;
   }
 
-  /** H2 commits the work before such a statement, even in an XA branch. */
+  /** Also refuses DDL if the database commits the work before it, as H2 does even in XA. */
   @Override
   void checkText(String sql) {
     super.checkText(sql);
@@ -113,9 +113,7 @@ final class XaBranch extends PlainBranch {
     lastError = error;
   }
 
-  /**
-   * After a failed statement, PostgreSQL's driver votes for a branch that the server rolls back.
-   */
+  /** After a failed statement, PostgreSQL's driver votes yes although the server rolls back. */
   @Override
   void checkStatements() {
     try {
@@ -128,7 +126,7 @@ final class XaBranch extends PlainBranch {
     }
   }
 
-  /** XA forbids savepoints. */
+  /** Does nothing, because XA forbids savepoints. */
   @Override
   void enterChildren() {}
 
@@ -140,8 +138,8 @@ final class XaBranch extends PlainBranch {
   }
 
   /**
-   * From here on, only the decision ends a prepared branch. A cut that is already on its way has a
-   * deadline behind it, which the caller checks afterwards.
+   * Keeps the connection of a prepared branch open until the decision. If it is being aborted
+   * already, the deadline has passed, which the caller checks afterwards.
    */
   void protect() {
     if (enlisted != null && enlisted.phase == Phase.PREPARED) {

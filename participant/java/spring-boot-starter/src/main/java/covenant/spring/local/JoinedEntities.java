@@ -229,7 +229,7 @@ final class JoinedEntities implements TransactionSynchronization {
     }
   }
 
-  /** Hibernate drops a session at its close, and would forget that it was marked for rollback. */
+  /** At its close, Hibernate drops a session that is marked for rollback, and would forget that. */
   @Override
   public void beforeCompletion() {
     if (!hasEnded && local.isActive() && local.getRollbackOnly()) {
