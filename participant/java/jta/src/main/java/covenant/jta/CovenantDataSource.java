@@ -14,7 +14,7 @@ import javax.sql.DataSource;
  * joins each transaction in which it is used later.
  */
 public final class CovenantDataSource implements DataSource {
-  /** A longer wait is worth a change of threads, however busy the processors are. */
+  /** A server that answers more slowly is worth a worker, however busy the processors are. */
   private static final long NEAR_NANOS = 250_000;
 
   final String tag;

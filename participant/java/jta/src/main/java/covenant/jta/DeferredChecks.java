@@ -46,7 +46,7 @@ final class DeferredChecks {
     volatile boolean hasEnded;
   }
 
-  /** It stands for a turn that has the last settings. */
+  /** Stands for a turn whose settings are those that the session has at the commit. */
   private static final Turn LAST = new Turn();
 
   private record Cause(String trigger, Turn turn, int note, boolean canName) {}
@@ -64,7 +64,7 @@ final class DeferredChecks {
   /** The last turn that has written or changed a setting. */
   private Turn turn;
 
-  /** The first one that has written since the last note. */
+  /** The first turn that has written since the last note, which is a call of noteCauses. */
   private Turn firstWriter;
 
   /** A rollback has followed the last note. */
@@ -94,7 +94,7 @@ final class DeferredChecks {
     isStale = Boolean.TRUE.equals(canTell);
   }
 
-  /** Comes before a statement. The server's counts keep the rows that a rollback has undone. */
+  /** After a rollback, drops the causes that it has undone. The server still counts their rows. */
   void catchUp() throws SQLException {
     if (isStale) {
       // A rollback takes this number back to what it was at the savepoint.
@@ -110,7 +110,7 @@ final class DeferredChecks {
     }
   }
 
-  /** Comes before a setting changes for a turn. {@code isFirst} says that none has changed it. */
+  /** Runs before a setting changes for a turn. {@code isFirst} says that it is still unchanged. */
   void beforeChange(Turn next, String name, boolean isFirst, Actual actual) throws SQLException {
     if (branch instanceof PostgresBranch postgres && postgres.hasQuery) {
       if (turn != next && (turn != null || notes > 0)) {
@@ -153,7 +153,7 @@ final class DeferredChecks {
     }
   }
 
-  /** Runs the triggers that need other settings than the commit can have, and sets the rest's. */
+  /** Runs the triggers that need other settings than the commit, and sets those of the others. */
   void beforeCommit(Actual reader) throws SQLException {
     if (causes.isEmpty()) {
       return;
@@ -198,7 +198,7 @@ final class DeferredChecks {
     server().write(difference(actual, atCommit), true);
   }
 
-  /** It adds the settings on which the turns of the trigger disagree to {@code mixed}. */
+  /** The settings for a trigger. Those on which its turns disagree are added to {@code mixed}. */
   private Map<String, String> wanted(String trigger, Map<String, String> last, Set<String> mixed) {
     Map<String, String> wanted = new HashMap<>(last);
     for (String name : last.keySet()) {

@@ -24,22 +24,19 @@ final class Directory {
   private static final Duration LOOK_UP_TIMEOUT = Duration.ofSeconds(10);
   private static final Duration RENEWAL_TIMEOUT = Duration.ofSeconds(1);
 
-  /**
-   * The pause after an answer, and after a question that got none. It is short, because the
-   * coordinator's clock may be set.
-   */
+  /** How long an answer, or the lack of one, counts. It is short, because clocks may be set. */
   private static final Duration RENEWAL_PAUSE = Duration.ofSeconds(5);
 
-  /** An answer that is used so soon before its renewal is renewed in the background. */
+  /** An answer that is used within this time before its renewal is renewed in the background. */
   private static final Duration AHEAD = Duration.ofSeconds(2);
 
   /** The pause between two tries in the background, while there is no answer at all. */
   private static final Duration ASKING_PAUSE = Duration.ofMillis(500);
 
-  /** How long a transaction that may never need the coordinator waits for it. */
+  /** How long a transaction that may never need the coordinator waits for its answer. */
   private static final Duration GUESS_TIMEOUT = Duration.ofSeconds(2);
 
-  /** The same for the first time, when the JVM still has to load the classes of gRPC. */
+  /** Replaces GUESS_TIMEOUT the first time, when the JVM still has to load gRPC's classes. */
   private static final Duration FIRST_GUESS_TIMEOUT = Duration.ofSeconds(5);
 
   /** One answer of GetDatabase. {@code received} and {@code renewAt} are by System.nanoTime. */
@@ -131,7 +128,7 @@ final class Directory {
     return error instanceof RefusedException refused && !refused.isTransient();
   }
 
-  /** Does not repeat a call that fails at once, so that a stopped coordinator costs no time. */
+  /** Asks without repeating a call that fails at once, so a stopped coordinator costs no time. */
   Entry askOnce(String database, Duration timeout) {
     return isResource.test(database)
         ? keep(database, client.scanResourceOnce(withoutScan(database), timeout))
@@ -181,7 +178,7 @@ final class Directory {
       if (!entries.replace(database, old, paused)) {
         return old;
       }
-      // So no transaction of a busy application waits for it.
+      // A renewal ahead of time keeps the transactions of a busy application from waiting.
       if (now - old.renewAt < 0 && background.start(() -> renew(database)) != null) {
         return old;
       }

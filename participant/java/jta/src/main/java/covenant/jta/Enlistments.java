@@ -94,7 +94,7 @@ final class Enlistments {
     return branch;
   }
 
-  /** A failure fails the transaction, and gives false. */
+  /** Ends or suspends a resource's work. A failure fails the transaction, and returns false. */
   synchronized boolean delist(XAResource given, int flag) {
     if (flag != XAResource.TMSUCCESS && flag != XAResource.TMSUSPEND && flag != XAResource.TMFAIL) {
       throw new IllegalArgumentException(
@@ -144,7 +144,7 @@ final class Enlistments {
     all.get(at).commitAlone();
   }
 
-  /** A failure is left in the state. */
+  /** Prepares all branches. A failure is not thrown, but left in the state for the caller. */
   synchronized void prepare() {
     try {
       all.forEach(Enlisted::endForCommit);

@@ -14,8 +14,8 @@ import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
 /**
- * What all branches of one transaction share, and its spellings in sql-branches.md. Its texts are
- * hex digits, so they are safe in SQL.
+ * What all branches of one transaction share, and the texts that sql-branches.md makes of it. The
+ * id and the log are hex digits, so they are safe in SQL.
  */
 record Global(String id, long created, long deadline, String log) {
   static final String LIST_PREFIX = "covenant-sql/";
@@ -45,7 +45,7 @@ record Global(String id, long created, long deadline, String log) {
     return HexFormat.of().formatHex(bytes);
   }
 
-  /** A new id. The time says which transaction of a deadlock is the youngest. */
+  /** A new id. It ends with the time, which shows the youngest transaction of a deadlock. */
   static String newId(long firstRunMs) {
     return randomHex(20) + HexFormat.of().toHexDigits(firstRunMs, 12);
   }
@@ -98,7 +98,7 @@ record Global(String id, long created, long deadline, String log) {
         listHead().replace(LIST_PREFIX, RESOURCE_LIST_PREFIX) + " " + number);
   }
 
-  /** One list with the branches of both. It is null unless they are lists that fit into one. */
+  /** One list with the branches of both, or null unless both are lists that fit into one. */
   static ByteString joinResourceLists(ByteString one, ByteString other) {
     Matcher second = RESOURCE_LIST.matcher(other.toString(ISO_8859_1));
     if (!second.matches() || !one.startsWith(other.substring(0, second.end(1) + 1))) {

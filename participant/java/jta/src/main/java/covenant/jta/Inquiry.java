@@ -41,7 +41,7 @@ final class Inquiry {
   private static final String ROLLED_BACK = "CV003";
   private static final long TIMEOUT_MS = 5_000;
 
-  /** It follows a connection that has failed. The pool may have more that are dead. */
+  /** The pause after a connection has failed, before the pool's next one is tried. */
   private static final long PAUSE_MS = 50;
 
   private enum Answer {
@@ -52,14 +52,14 @@ final class Inquiry {
 
   private Inquiry() {}
 
-  /** Returns if the branch has committed. Otherwise it throws that it has not, or the doubt. */
+  /** Returns if the branch has committed. Throws an abort if it has not, and else the doubt. */
   static void settle(PostgresBranch branch, String ticket, UnknownOutcomeException doubt)
       throws UnknownOutcomeException {
-    // The pool may have no other connection.
+    // The broken connection goes back first, because the pool may have no other.
     branch.lease.cut();
     var answer =
         new CompletableFuture<Answer>().completeOnTimeout(Answer.UNKNOWN, TIMEOUT_MS, MILLISECONDS);
-    // The pool may take long to give one, so a worker waits for it.
+    // The pool may take long to give a connection, so a worker waits for it.
     Runnable asking =
         () -> {
           while (!answer.isDone()) {
@@ -101,7 +101,7 @@ final class Inquiry {
       }
       return ROLLED_BACK.equals(e.getSQLState()) ? Answer.ROLLED_BACK : Answer.UNKNOWN;
     } finally {
-      // That is rare, and spares restoring the connection.
+      // Inquiries are rare, so the connection is aborted instead of restored.
       lease.cut();
     }
   }

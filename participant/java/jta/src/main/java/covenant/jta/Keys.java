@@ -4,13 +4,13 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.sql.SQLException;
 
-/** Claims a transaction's key. */
+/** Claims a transaction's key, with which the transaction takes effect at most once. */
 final class Keys {
   private static final int MAX_KEY_BYTES = 255;
 
   private Keys() {}
 
-  /** Whatever this throws has failed the transaction. */
+  /** Stores the key in its database's branch. A refusal fails the whole transaction. */
   static void claim(Core core, String wanted) {
     core.state.check();
     core.promotion.checkNotAlone("a key");

@@ -72,7 +72,7 @@ final class LastingChanges {
     runAndNote(CHECK);
   }
 
-  /** The same in MariaDB, in one round trip with other statements. */
+  /** As {@link #check}, for MariaDB, in one round trip with other statements. */
   void checkInBlockAfter(List<String> first) throws SQLException {
     runAndNote(List.of(MariadbBlocks.of(Stream.concat(first.stream(), CHECK.stream()).toList())));
   }

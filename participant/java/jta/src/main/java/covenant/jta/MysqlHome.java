@@ -24,7 +24,7 @@ record MysqlHome(String name) {
     void runIn(MysqlHome home) throws SQLException;
   }
 
-  /** If a tenant's database is selected, it runs the step again in that of the pool's URL. */
+  /** Runs a step. If a tenant's database lacks the tables, it tries that of the pool's URL. */
   static void run(Branch branch, Step step) throws SQLException {
     MysqlHome known = branch.source.home;
     try {
@@ -71,7 +71,7 @@ record MysqlHome(String name) {
     return sql + " FROM " + table("identity") + (identity == null ? "" : matches);
   }
 
-  /** Runs such a statement, and throws if it finds no row. */
+  /** Runs a statement that {@link #matching} completes, and throws if it finds no row. */
   void runMatching(Branch branch, String sql, String identity) throws SQLException {
     try (Statement statement = branch.lease.direct().createStatement()) {
       boolean hasRows = statement.execute(matching(sql, identity));

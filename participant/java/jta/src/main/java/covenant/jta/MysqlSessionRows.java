@@ -24,7 +24,7 @@ final class MysqlSessionRows {
   private final Branch branch;
   private final boolean isMariadb;
 
-  /** Their values of xa_id. */
+  /** The values of xa_id in the rows that this branch has inserted and not deleted. */
   private final Set<String> ids = new LinkedHashSet<>();
 
   MysqlSessionRows(Branch branch, boolean isMariadb) {
@@ -66,7 +66,7 @@ final class MysqlSessionRows {
     forget();
   }
 
-  /** The statements that delete them. The caller calls {@link #forget} once they have run. */
+  /** The statements that delete the rows. The caller calls {@link #forget} once they have run. */
   List<String> deletions(MysqlHome home) {
     return ids.stream().map(id -> deletion(home, id)).toList();
   }
@@ -75,7 +75,7 @@ final class MysqlSessionRows {
     ids.clear();
   }
 
-  /** It names only rows that exist, one at a time, because any other search would lock a gap. */
+  /** Deletes one existing row by its whole key, because any other search would lock a gap. */
   private static String deletion(MysqlHome home, String id) {
     return "DELETE %1$s FROM %1$s FORCE INDEX (PRIMARY) WHERE connection_id = %2$s AND xa_id = '%3$s'"
         .formatted(home.table("session"), OWN_ID, id);

@@ -7,8 +7,8 @@ import java.util.List;
 import java.util.StringJoiner;
 
 /**
- * Lowers the timeouts of a session in MySQL or MariaDB, and restores them. A variable keeps the
- * session's own value of each. It is NULL otherwise, so a lowering may fail at any point.
+ * Lowers the timeouts of a session in MySQL or MariaDB, and restores them. While a timeout is
+ * lowered, a variable keeps its old value. Else that is NULL, so restoring is always safe.
  */
 final class MysqlTimeouts {
   private static final List<String> NAMES =
@@ -31,7 +31,7 @@ final class MysqlTimeouts {
     return changes.toString();
   }
 
-  /** The statement that lowers them, which the caller must send. */
+  /** The statement that lowers the timeouts, which the caller must send. */
   String lowering(boolean limitsLocks) {
     State state = branch.state;
     // These servers have no other timeout that would end a waiting statement at the deadline.
@@ -53,7 +53,7 @@ final class MysqlTimeouts {
     }
   }
 
-  /** Restores them in MariaDB, and reads a value in the same round trip. */
+  /** Restores the timeouts in MariaDB, and reads a value in the same round trip. */
   String restoreAndSelect(String value) throws SQLException {
     try (Statement statement = branch.lease.direct().createStatement()) {
       // MySQL's driver refuses a block in executeQuery.

@@ -29,14 +29,14 @@ final class PoolHooks {
   /** The longest wait for the DataSource, which may wait for what this transaction holds. */
   private static final int WAIT_SECONDS = 2;
 
-  /** What another connection of the DataSource has. */
+  /** The settings that the DataSource would have given a connection with its own session. */
   final class Origin {
     private final Map<String, String> values;
 
-    /** Further settings to compare. It is null if the values need no comparing. */
+    /** Further settings to compare with the session. If null, the values apply as they are. */
     private final Set<String> names;
 
-    /** The DataSource is known to have chosen, so also a default counts. */
+    /** The DataSource is known to have chosen the values, so a default counts as a choice too. */
     private final boolean isSure;
 
     private Origin(Map<String, String> values, Set<String> names, boolean isSure) {
@@ -45,7 +45,7 @@ final class PoolHooks {
       this.isSure = isSure;
     }
 
-    /** The values that a session lacks, and those of {@code hooked}. */
+    /** The values that differ from the session's, and those of the settings in {@code hooked}. */
     Map<String, String> chosenIn(Settings session, Set<String> hooked) throws SQLException {
       if (names == null) {
         return values;
@@ -78,7 +78,7 @@ final class PoolHooks {
   /** Null if none of the application's code runs for a connection. */
   private volatile SetUp hook;
 
-  /** It has once outlasted its wait, so it is run again only where it is known to set something. */
+  /** The DataSource has once timed out, so it runs again only if it is known to set something. */
   private volatile boolean isGivenUp;
 
   PoolHooks(CovenantDataSource source) {
@@ -135,7 +135,7 @@ final class PoolHooks {
     return recording.get() == null ? real : recording.get().around(real, real);
   }
 
-  /** Comes before the first use of a connection whose branch had a session already. */
+  /** Sets up a connection before its first use, if its branch had a session already. */
   void setUp(Handle handle) throws SQLException {
     if (hook == null || handle.settings() == null) {
       return;
@@ -186,7 +186,7 @@ final class PoolHooks {
     return names;
   }
 
-  /** Null if the application's code has got its connection elsewhere. */
+  /** What the application's code sent when it set this session up. Null if that is unknown. */
   private static List<Sent> sentOn(Connection session) {
     try {
       return session.isWrapperFor(Recorder.class) ? session.unwrap(Recorder.class).sent : null;
@@ -211,7 +211,7 @@ final class PoolHooks {
     return recorder.isOver ? recorder.sent : null;
   }
 
-  /** The application's code must run in its own thread, so only an interrupt can end its wait. */
+  /** Takes a connection in this thread, as the application expects. An interrupt ends the wait. */
   private Connection briefly(Checkout checkout) throws SQLException {
     Thread caller = Thread.currentThread();
     CompletableFuture<Void> alarm = new CompletableFuture<Void>().orTimeout(WAIT_SECONDS, SECONDS);

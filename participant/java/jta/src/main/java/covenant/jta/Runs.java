@@ -8,10 +8,10 @@ import java.util.concurrent.ThreadLocalRandom;
 
 /** One call of {@link Covenant#run}: it repeats a block until the outcome is known. */
 final class Runs<T, E extends Exception> {
-  /** That many waits for a key outlast the default deadline of the run that holds it. */
+  /** This many waits for a key outlast the default deadline of the run that holds the key. */
   static final int MAX_RUNS = 10;
 
-  /** How often a deadlock's victim is repeated. These runs do not count against the others. */
+  /** How often a deadlock's victim is repeated. These runs do not count towards MAX_RUNS. */
   static final int MAX_DEADLOCKS = 50;
 
   private static final long DEADLOCK_PAUSE_MS = 10;
@@ -27,7 +27,7 @@ final class Runs<T, E extends Exception> {
   private final Block<T, E> block;
   private final Map<String, InDoubt<T>> inDoubt = new HashMap<>();
 
-  /** It stays, whatever else fails, until a later run has claimed the key or found it used. */
+  /** The open doubt, or null. Only a later run that claims the key or finds it used ends it. */
   private UnknownOutcomeException unknown;
 
   private int runs;
@@ -57,7 +57,7 @@ final class Runs<T, E extends Exception> {
         boolean hasBlockFailed = transaction.isActive();
         transactions.abandon(transaction);
         if (state.partialEffect != null) {
-          // A new run would repeat that part, and the block's own error would hide it.
+          // A new run would repeat what has taken effect, and the block's error would hide that.
           if (e != state.partialEffect) {
             state.partialEffect.addSuppressed(e);
           }
@@ -88,7 +88,7 @@ final class Runs<T, E extends Exception> {
     }
   }
 
-  /** It throws if the last run's error would deny the effect of an earlier run. */
+  /** Throws if an earlier run may have committed, which the last run's error would deny. */
   private void throwRemainingDoubt(Exception last) throws UnknownOutcomeException {
     if (last instanceof HeuristicMixedException || last instanceof UnknownOutcomeException) {
       return;
@@ -96,7 +96,7 @@ final class Runs<T, E extends Exception> {
     for (InDoubt<T> earlier : inDoubt.values()) {
       UnknownOutcomeException doubt = earlier.completion.remainingDoubt();
       if (doubt != null) {
-        // As a cause it would reach the application's handler for a plain failure.
+        // As a cause, the last error would reach the application's handler for plain failures.
         doubt.addSuppressed(last);
         throw doubt;
       }
@@ -108,7 +108,7 @@ final class Runs<T, E extends Exception> {
         || (error != null && (error.code().equals("OTHER_LOG") || core.promotion.isWorthRepeating));
   }
 
-  /** Returns null if the outcome of the key is unknown. */
+  /** Runs the block once. Returns null if it is unknown whether the key has taken effect. */
   private Done<T> once(CovenantTransaction transaction)
       throws E, UnknownOutcomeException, HeuristicMixedException {
     if (key != null) {

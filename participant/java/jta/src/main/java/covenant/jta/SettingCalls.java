@@ -12,7 +12,7 @@ import java.util.Map;
 final class SettingCalls {
   private final Handle handle;
 
-  /** They are kept only for set_config, where they may give a name or a duration. Else null. */
+  /** The parameters of a statement with set_config, which may name the setting. Else null. */
   private final Map<Integer, Object> parameters;
 
   private final List<Step> batch = new ArrayList<>(0);

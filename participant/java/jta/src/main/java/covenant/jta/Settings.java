@@ -68,13 +68,13 @@ record Settings(Connection connection, boolean isMysql) {
     }
   }
 
-  /** Only PostgreSQL has settings that end with the transaction. */
+  /** Writes the values. Only in PostgreSQL does {@code isLocal} limit them to the transaction. */
   void write(Map<String, String> values, boolean isLocal) throws SQLException {
     List<String> others =
         values.keySet().stream().filter(one -> !one.equals("role")).sorted().toList();
     boolean hasRole = values.containsKey("role");
     if (isMysql) {
-      // The role decides which schemas it may use.
+      // The role comes first, because it decides which schemas the session may use.
       if (hasRole) {
         writeMysql("role", values.get("role"));
       }

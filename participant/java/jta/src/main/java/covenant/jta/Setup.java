@@ -24,12 +24,12 @@ final class Setup {
   /** How long ReleaseBranches is tried, and a transaction waits for it or AbandonTransaction. */
   private static final Duration RELEASE_TIMEOUT = Duration.ofSeconds(1);
 
-  /** How long AbandonTransaction is tried. It outlasts a takeover from a frozen owner. */
+  /** How long AbandonTransaction is tried. A standby replaces a frozen coordinator sooner. */
   private static final Duration ABANDON_TIMEOUT = Duration.ofSeconds(10);
 
   private static final int PROCESSORS = Runtime.getRuntime().availableProcessors();
 
-  /** The workers that may try for so long. The others must stay free to end local branches. */
+  /** Limits the workers that use ABANDON_TIMEOUT, so that others stay free to end branches. */
   private final Semaphore patient = new Semaphore(64);
 
   final CovenantClient client;
@@ -38,7 +38,7 @@ final class Setup {
   final Failures failures;
   final Map<String, CovenantDataSource> sources = new ConcurrentSkipListMap<>();
 
-  /** A database that takes part through XA is here too. */
+  /** The XA resources by name. A database that takes part through XA is also in sources. */
   final Map<String, CovenantResource> resources = new ConcurrentSkipListMap<>();
 
   /** How many transactions are preparing, or waiting for their decision. */
@@ -50,7 +50,7 @@ final class Setup {
   final Limits limits;
   final ConnectionSettings sharingRule;
 
-  /** The subjects that were warned of, because once is enough. */
+  /** The subjects of the warnings that were logged. Each is logged only once. */
   final Set<String> warnings = ConcurrentHashMap.newKeySet();
 
   /** Null in production. */
@@ -79,7 +79,7 @@ final class Setup {
 
   /**
    * Whether a worker should wait for one of these branches, while the application's thread waits
-   * for another. If the processors are busy and the servers are near, that only costs time.
+   * for another. If the processors are busy and the servers answer fast, a worker only costs time.
    */
   boolean isWorthAThread(List<Branch> branches) {
     return committing.get() < PROCESSORS || branches.stream().anyMatch(one -> !one.source.isNear());
@@ -128,7 +128,7 @@ final class Setup {
         .whenComplete((done, error) -> patient.release());
   }
 
-  /** Waits until the coordinator has got those requests, or their time is up. */
+  /** Waits until the coordinator has answered the requests, but at most for RELEASE_TIMEOUT. */
   static void await(List<CompletableFuture<Void>> requests) {
     if (!requests.isEmpty()) {
       CompletableFuture.allOf(requests.toArray(CompletableFuture<?>[]::new))

@@ -53,7 +53,7 @@ final class Work {
     return received.keySet();
   }
 
-  /** The XA resources that it has a list for. */
+  /** The XA resources whose operation is a list of prepared branches. */
   List<String> resources() {
     return operations.keySet().stream()
         .filter(to -> operations.get(to).startsWith(RESOURCE_LIST_PREFIX))
@@ -95,7 +95,7 @@ final class Work {
     events.addAll(more);
   }
 
-  /** Adds work that was checked against this when it was gathered. */
+  /** Adds a child's work, whose limits were checked together with this work's as it grew. */
   void addAll(Work other) {
     events.addAll(other.events);
     other.operations.forEach(this::addOperation);
@@ -186,7 +186,7 @@ final class Work {
     return sizeOfLists(early) <= MAX_LISTS_BYTES ? early : all;
   }
 
-  /** Puts each database's attestation before its wish for an early answer, if there is room. */
+  /** Adds each database's attestation to its list, before the word "early", if there is room. */
   static List<Branch> attested(List<Branch> branches, Map<String, String> attestations) {
     List<Branch> all = new ArrayList<>(branches);
     all.replaceAll(one -> {
@@ -214,7 +214,7 @@ final class Work {
     return size;
   }
 
-  /** Older coordinators ignore what follows the tree, so a list without one gets an empty one. */
+  /** Appends a word to a list. A missing tree is added: older coordinators ignore what follows. */
   private static Branch with(Branch list, String word) {
     String text = list.getOperation().toStringUtf8();
     text += (text.contains(" tree:") ? " " : " tree: ") + word;

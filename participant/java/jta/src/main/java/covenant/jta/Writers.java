@@ -11,7 +11,7 @@ final class Writers {
 
   private Writers() {}
 
-  /** The one that has changed rows, or null. The others may still have to be prepared. */
+  /** The only branch that has changed rows, or null. The others may still have to be prepared. */
   static PostgresBranch only(List<Branch> branches) {
     if (!branches.stream().allMatch(PostgresBranch.class::isInstance)
         || branches.stream().filter(one -> one.hasWritten).count() > 1) {

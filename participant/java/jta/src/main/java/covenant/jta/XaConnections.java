@@ -22,7 +22,7 @@ import javax.transaction.xa.XAResource;
 public final class XaConnections implements DataSource {
   private final XADataSource source;
 
-  /** That of the first connection. A driver may name another server after a failover. */
+  /** The URL of the first connection. A driver may name another server after a failover. */
   private volatile String url;
 
   /** Nothing connects before the pool asks. */
@@ -63,7 +63,7 @@ public final class XaConnections implements DataSource {
     private final Connection logical;
     private volatile boolean isClosed;
 
-    /** It has a prepared branch, which any call of the pool or the application might end. */
+    /** The connection has a prepared branch, so calls that might end it are refused or put off. */
     private volatile boolean isHeld;
 
     Physical(XAConnection connection) throws SQLException {
@@ -90,7 +90,7 @@ public final class XaConnections implements DataSource {
       return (Connection) Proxy.newProxyInstance(Physical.class.getClassLoader(), types, this);
     }
 
-    /** Returns false if it comes too late. */
+    /** Keeps the connection open until {@link #release}. Returns false if it is closed already. */
     boolean hold() {
       isHeld = true;
       return !isClosed;
