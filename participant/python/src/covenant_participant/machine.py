@@ -340,7 +340,7 @@ class Machine:
         return None
 
     def _prepare_unknown(self, message: Heard) -> None:
-        """P1 to P6."""
+        """Answers PREPARE of an unknown branch: votes NO, waits for another attempt, or calls the resource (P1 to P6)."""
         _, xid, transaction_id, operation, traceparent = message
         known = self._known.get(xid.lineage, Coordinator())
         attempts = [self._branches[other] for other in sorted(self._attempts.get(transaction_id, ()))]
@@ -392,7 +392,7 @@ class Machine:
             self._say("report", entry.xid, Decision.ABORT)
 
     def _commit_unknown(self, xid: Xid) -> None:
-        """P8: never a silent ACK."""
+        """Answers COMMIT of an unknown branch: ACK below the low-water mark, and otherwise a report of lost state (P8)."""
         if xid.is_below(self._known.get(xid.lineage, Coordinator()).low_water_mark):
             self._say("ack", xid)
         else:

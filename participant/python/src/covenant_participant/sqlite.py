@@ -193,7 +193,7 @@ class SqliteResource(Resource):
         raise StoreError(f"{self.path} is in use: another connection has a transaction open; end that one first")
 
     def prepare(self, branch: Branch) -> Vote:
-        """P2, P4, P5, P6."""
+        """Stores the branch and its holds for a YES. READ_ONLY and `No` leave nothing behind (P2, P4 to P6)."""
         with self._savepoint() as db:
             kept = _kept(db, branch.xid)
             if kept:
@@ -228,7 +228,7 @@ class SqliteResource(Resource):
             raise No("RESOURCE_FAILED", describe(error)) from error
 
     def commit(self, xid: Xid) -> None:
-        """P12: the effect and COMMITTED, in one transaction."""
+        """Applies the effect and records COMMITTED, in one transaction. A repeated call changes nothing (P12)."""
         with self._savepoint() as db:
             kept = _kept(db, xid)
             if kept is None or kept.state not in (State.PREPARED, State.COMMITTED):
@@ -238,7 +238,7 @@ class SqliteResource(Resource):
                 self._record(db, xid, State.COMMITTED)
 
     def abort(self, xid: Xid) -> None:
-        """P10: releases the holds and deletes the branch."""
+        """Releases the holds and deletes the branch. A call for an unknown branch changes nothing (P10)."""
         with self._savepoint() as db:
             kept = _kept(db, xid)
             if kept and kept.state is not State.PREPARED:
@@ -248,7 +248,7 @@ class SqliteResource(Resource):
                 db.execute("DELETE FROM covenant_branch WHERE xid = ?", [xid.to_bytes()])
 
     def resolve(self, xid: Xid, what: Decision, by: Operator) -> None:
-        """P14."""
+        """Applies or releases a prepared branch as an operator has decided, and records that with an audit entry (P14)."""
         with self._savepoint() as db:
             kept = _kept(db, xid)
             if kept is None or (kept.state is not State.PREPARED and kept.by_hand is not what):
@@ -284,7 +284,7 @@ class SqliteResource(Resource):
             return db.execute(query, {"prefix": prefix, "after": after, "limit": limit}).fetchall()
 
     def forget(self, xid: Xid, by: Operator | None = None) -> None:
-        """P19."""
+        """Records a manually decided branch as FORGOTTEN, with an audit entry if an operator has ordered that (P19)."""
         with self._savepoint() as db:
             kept = _kept(db, xid)
             if by and kept and kept.state is State.HEURISTIC and kept.by_hand:

@@ -11,7 +11,6 @@ from .testing import Recorded, test_mode
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Adds the option."""
     parser.addoption("--covenant-test-mode", action="store_true", help="run all Covenant transactions without a coordinator")
 
 

@@ -150,8 +150,8 @@ def test_so_is_one_through_a_sessions_driver():
 
 @pytest.mark.parametrize("cause", ["stock", "pgconn"])
 @pytest.mark.parametrize("savepoint", ["text", "driver", "child"])
-def test_a_rollback_to_before_the_mark_is_no_end(covenant, savepoint, cause):
-    def mark(tx):
+def test_a_rollback_to_before_the_open_flag_is_no_end(covenant, savepoint, cause):
+    def set_flag(tx):
         insert(tx, 2, BOTH if cause == "stock" and savepoint == "child" else ("orders",))
         assert tx.connection("stock") if cause == "stock" else tx.connection("orders").pgconn
 
@@ -160,11 +160,11 @@ def test_a_rollback_to_before_the_mark_is_no_end(covenant, savepoint, cause):
         insert(tx, 1, ("orders",))
         if savepoint == "text":
             orders.execute("SAVEPOINT early")
-            mark(tx)
+            set_flag(tx)
             orders.execute("ROLLBACK TO early")
         else:
             with suppress(ZeroDivisionError), orders.transaction() if savepoint == "driver" else tx.nested():
-                mark(tx)
+                set_flag(tx)
                 raise ZeroDivisionError
         if cause == "stock":
             insert(tx, 1, ("stock",))
@@ -172,7 +172,7 @@ def test_a_rollback_to_before_the_mark_is_no_end(covenant, savepoint, cause):
 
 
 @pytest.mark.parametrize("then", ["SAVEPOINT late; ROLLBACK TO late", "RESET ALL", "driver", "child"])
-def test_a_repeated_mark_hides_no_commit(covenant, then):
+def test_a_repeated_open_flag_hides_no_commit(covenant, then):
     with pytest.raises(Misuse, match="may have taken effect"), covenant.transaction() as tx:
         orders = tx.connection("orders")
         insert(tx, 1, ("orders",))

@@ -23,11 +23,13 @@ from .work import Work
 
 
 class Adding(Opening):
+    """The part of a transaction that holds its work other than its own SQL."""
+
     def __init__(self, setup: Setup, id: str, timeout: float | None, lock_timeout: float | None) -> None:
         super().__init__(setup, id, timeout, lock_timeout)
         self._work = Work()
         self.open_calls: dict[str, tuple[Scope, str]] = {}
-        """Who began each call, and its target."""
+        """For each open call to another service: the scope that began it, and its target."""
         self._has_called = self._has_failed_call = False
 
     def _add(self, handle: Scope, add: Callable[[Work], None]) -> Scope:
@@ -42,11 +44,9 @@ class Adding(Opening):
                 return scope
 
     def emit(self, handle: Scope, event: types.Event) -> None:
-        """Adds an event."""
         self._add(handle, lambda work: work.add_events([event])).events += 1
 
     def operation(self, handle: Scope, participant: str, operation: bytes) -> None:
-        """Adds the operation for a participant that is not a database."""
         with self.failing():
             if participant in self.setup.sources:
                 raise ValueError(f"{participant} is a database, which takes no operation; use its connection")
@@ -101,5 +101,5 @@ class Adding(Opening):
         return self.setup.release(self.state.whole, dropped) if self.state.whole else []
 
     def position(self) -> int:
-        """How many events, operations and receipts there are. A framework notes it at a savepoint of its own."""
+        """The number of additions so far. A framework notes it at a savepoint, and gives it to `release_dropped` to undo."""
         return len(self._work.additions)

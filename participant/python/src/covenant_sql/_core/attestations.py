@@ -1,4 +1,4 @@
-"""Reads what an agent's look would find, in the round trip that prepares a branch. Without that the agent looks.
+"""Reads what the agent would query before its vote, in the round trip that prepares a branch, to spare it that query.
 
 docs/reference/sql-branches.md explains the statements.
 """
@@ -21,23 +21,23 @@ _SERVER = (
     "AND current_setting('client_min_messages') <> 'error' "
     "THEN concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), current_database()) END"
 )
-"""Names the server and the database, if the agent may finish the branch and warnings arrive."""
+"""Returns the server's start time and the database, or NULL unless the agent may finish the branch and warnings arrive."""
 _MARKS = (
     "SELECT concat_ws(' ', incarnation, bits, log_position, low_counter, low_seq) "
     "FROM covenant_agent.mark WHERE tag = %s AND log = %s"
 )
-"""It follows the prepare, so that a missing right does not fail the branch."""
+"""Reads the agent's low-water marks. It runs after the prepare, so that a missing right does not fail the branch."""
 
 
 class Attestations:
-    """Asks the databases whose agents want that."""
+    """Makes attestations: hashes of the server's identity and the agent's marks, read on the branch's own connection."""
 
     def __init__(self, directory: Directory) -> None:
         self._directory = directory
         self._ask_again_at: dict[str, float] = {}
 
     async def prepare(self, driver: PostgresDriver, database: str, statements: Sequence[str]) -> bytes:
-        """Runs statements of which the last is PREPARE TRANSACTION. It returns the word for the list, or an empty one."""
+        """Runs statements that end with PREPARE TRANSACTION. Returns the branch's attestation, which may be empty."""
         entry = self._directory.cached(database)
         if not (entry and entry.role and driver.gives_all_rows) or time.monotonic() < self._ask_again_at.get(database, 0):
             await driver.end("; ".join(statements))

@@ -32,43 +32,47 @@ POLL_S = 0.005
 
 
 def key_in_use() -> Unknown:
-    """The error for a wait for a key that has ended without an answer."""
+    """The error for a claim that has given up waiting for another transaction with the same idempotency key."""
     return Unknown("KEY_IN_USE", "another run holds the key, and may have committed; run again later")
 
 
 class Claim(NamedTuple):
-    """The claim of a key, as the first use of a database."""
+    """Says that a branch's first statement will be the insertion of the transaction's idempotency key."""
 
     lock_timeout: float
 
 
 class Branch(BranchErrors):
-    """One database transaction on one borrowed connection."""
+    """One database transaction on one borrowed connection.
+
+    To *announce* it is to lower its session's timeouts, and to let the agent see which transaction the session is in.
+    """
 
     is_blank = False
-    """It holds no lock yet, and its announcement waits until `expect` has seen what its first statement is."""
+    """The branch has run at most savepoints, so `announce` waits until `expect` has seen another statement."""
     ticket = ""
-    """It lets another connection ask about the commit of the only writer."""
+    """Identifies the transaction in PostgreSQL, so that another connection can ask whether a one-phase commit happened."""
     attestation = b""
-    """It may spare the agent its look at the prepared branch."""
+    """A hash of what was read at the prepare. It may spare the agent its own query about the prepared branch."""
     has_snapshot = True
-    """A query of the library would change nothing. Until then the application may choose its isolation level."""
+    """The transaction has its snapshot. Before that, a query of the library would fix the isolation level too early."""
 
     def __init__(self, state: State, name: str, lease: Lease, failures: Failures) -> None:
         self.state, self.name, self.number = state, name, new_number(is_root=not state.is_called)
         self.driver: Driver = lease.driver
         self.raw, self.is_async, self.source = lease.raw, lease.driver.is_async, lease.source
         self.lease: Lease | None = lease
+        """The borrowed connection. It is None from `give_back` on, and the branch must then send nothing."""
         self.identity = ""
-        """The agent's, if the coordinator has been asked."""
+        """The identity of the agent's database. It is empty unless the coordinator has been asked for it."""
         self.is_open = self.may_be_prepared = self.is_cut = self.has_written = False
         self.is_touched = False
         """The branch has work or savepoints that a new start would lose."""
         self.is_reader = False
-        """It has changed no row, so it is not prepared, and ends when the outcome is known."""
+        """The branch has changed no row, so it is not left prepared, and ends when the outcome is known."""
         self.session: Any = None
         self.notifications: Notifications | None = None
-        """Only a branch in PostgreSQL has them, and only in test mode."""
+        """Tracks NOTIFY. It is None except for a branch in PostgreSQL in test mode."""
         self.mutex = threading.Lock()
         """Lets one thread at a time use a blocking connection for asyncio."""
         self.open_blocks: set[object] = set()
@@ -79,16 +83,17 @@ class Branch(BranchErrors):
         self._unfinished: set[object] = set()
         self._half_batches: dict[Scope, Error] = {}
         self._announced = False, False
+        """What `announce` last applied. Another announcement is due while this differs from `_wanted()`."""
         self._is_announcing = self._is_alone = self.is_reserved = False
 
     @property
     def xa_id(self) -> XaId:
-        """Its id. A branch in PostgreSQL has one only when the transaction is global."""
+        """The branch's XA id. A branch in PostgreSQL has one only when the transaction is global."""
         assert self.state.whole
         return self.state.whole.xa_id(self.name, self.number)
 
     def foresee(self, first: object) -> None:
-        """Comes before `open`, if the statement or the `Claim` is known that will certainly follow it."""
+        """Learns before `open` which statement or `Claim` is certain to come first, which may save a round trip."""
 
     @abstractmethod
     async def open(self) -> None:
@@ -114,7 +119,7 @@ class Branch(BranchErrors):
         """Prepares the branch. Unless `always`, a branch that only read becomes a reader instead."""
 
     async def may_have_written(self) -> bool:
-        """Only PostgreSQL can say that it has not."""
+        """Returns False only if the branch is known to have changed no row, which only PostgreSQL can tell."""
         return await self.notifications.has_written() if self.notifications else True
 
     def count_if_writer(self, is_commit: bool = False) -> None:
@@ -142,10 +147,9 @@ class Branch(BranchErrors):
 
     @abstractmethod
     def is_server_error(self, error: BaseException) -> bool:
-        """Whether the server sent it."""
+        """Whether the error came from the server, and not from the driver itself."""
 
     def is_driver_error(self, error: BaseException) -> bool:
-        """Whether this branch's driver raised it."""
         return isinstance(error, self.driver.errors)
 
     def failed_statement(self) -> Error | None:
@@ -217,14 +221,14 @@ class Branch(BranchErrors):
             return is_taken
 
     async def catch_up_reserved(self) -> None:
-        """The step after `reserve`."""
+        """Announces a branch that `reserve` has reserved, and then lets the application's statements go on."""
         try:
             await self.catch_up()
         finally:
             self.is_reserved = False
 
     async def before(self, query: object, values: object = None) -> None:
-        """Comes before each statement of the application, and raises to refuse it."""
+        """Prepares the branch for a statement of the application, or raises if that statement must not be sent."""
         self.check_statement(query)
         self.expect(query, values)
         await self.make_ready()
@@ -238,7 +242,7 @@ class Branch(BranchErrors):
         await self.before(query, values)
 
     async def before_savepoint(self) -> None:
-        """Comes before a child's savepoint is set or ended."""
+        """Notes pending notifications and settings. It must run before a child's savepoint is set or ended."""
         if self.notifications:
             await self.notifications.note()
         if self.lease:
@@ -253,7 +257,7 @@ class Branch(BranchErrors):
         return True
 
     async def is_locking_early(self) -> bool:
-        """Whether it is locking tables before its only snapshot. A reading would make it miss the last commits to those."""
+        """Whether LOCK has run before the only snapshot. A query now would hide later commits to the locked tables."""
         return False
 
     async def run_own(self, sql: str) -> Answer:
@@ -271,13 +275,13 @@ class Branch(BranchErrors):
             ) from error
 
     async def read_settings(self, server: Server) -> Settings:
-        """As `Server.read`. A failure fails the transaction."""
+        """Reads the session's settings. A failure fails the transaction."""
         await self._wait_while(lambda: self.is_reserved)
         with self._about_settings():
             return await server.read(self.run_own)
 
     async def ask_about_settings(self, sql: str) -> Answer:
-        """As `read_settings`, for another query, once the transaction has its snapshot."""
+        """Runs a query about settings, which needs the transaction's snapshot. A failure fails the transaction."""
         with self._about_settings():
             return await self.run_own(sql)
 
@@ -285,7 +289,7 @@ class Branch(BranchErrors):
         """Runs deferred triggers of PostgreSQL now, and raises what the commit would."""
 
     async def write_settings(self, server: Server, settings: Settings, is_local: bool = True) -> None:
-        """As `Server.write`. A failure fails the transaction."""
+        """Writes settings of the session. A failure fails the transaction."""
         with self._about_settings():
             await server.write(self.run_own, settings, is_local)
 
@@ -301,12 +305,12 @@ class Branch(BranchErrors):
             self.state.check()
 
     def after(self, cursor: object = None) -> None:
-        """Comes after each statement of the application that has succeeded."""
+        """Follows a successful statement of the application, and raises if the branch cannot go on."""
         self.check_connection()
         self.count_if_writer()
 
     def saw_error(self, error: BaseException) -> None:
-        """Learns from the application's call. A deadlock's victim fails before it can go on from a savepoint."""
+        """Handles an error of the application's call. A deadlock's victim fails before it can go on from a savepoint."""
         self.report(error)
         if not self.is_async and self.is_driver_error(error):
             block(self.state.find_deadlock(BLOCKING))
@@ -463,7 +467,7 @@ class Branch(BranchErrors):
             await self.give_back(undo=True)
 
     def replace_lease(self, lease: Lease) -> None:
-        """Takes another connection, after its own has been given back."""
+        """Takes another connection. The branch must have given back its previous one."""
         self.raw, self.driver, self.is_cut, self.lease = lease.raw, lease.driver, False, lease
 
     async def take_step(self, io: Waiter, step: Callable[[Branch], Awaitable[Any]]) -> Any:

@@ -23,12 +23,11 @@ class BranchErrors(ABC):
         return self.state.fail(Misuse("ENDED_BY_APPLICATION", why))
 
     def would_end(self, keyword: str) -> Misuse:
-        """The error for a statement that would end the database transaction."""
         why = f"{keyword} would end the transaction in {self.name} alone, and was not sent"
         return self.state.fail(Misuse("ENDED_BY_APPLICATION", f"{why}; remove it, because the end of the block commits"))
 
     def ended_by_application(self, other_cause: str = "") -> Misuse:
-        """The error for such a statement that has reached the server."""
+        """The error for a COMMIT or ROLLBACK of the application that has reached the server."""
         why = f"the application ran COMMIT or ROLLBACK in {self.name}{other_cause}"
         so = "so a part of its work may have taken effect there; remove that statement"
         return self.state.took_effect("ENDED_BY_APPLICATION", f"{why}, {so}")
@@ -55,7 +54,7 @@ class BranchErrors(ABC):
         return SetupError("WRONG_DATABASE", why)
 
     def swallowed(self, cause: BaseException | None) -> Error:
-        """The error for a failed statement that did not end the block."""
+        """The error for a failed statement whose exception the application has caught."""
         what = f"a statement in {self.name} failed{f' ({cause})' if cause else ''}, and the application went on"
         error = self.explain(cause) if cause else None
         error = error or Aborted("STATEMENT_FAILED", f"{what}; let the error end the block of a transaction or a child")

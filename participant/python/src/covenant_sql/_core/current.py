@@ -18,10 +18,10 @@ ENTRY: ContextVar[Entry | None] = ContextVar("covenant_transaction", default=Non
 
 
 class Entry:
-    """The time for which a transaction or a child is current. Without a `handle`, code works outside any."""
+    """Makes a transaction or a child current from `enter` to `leave`. Without a `handle`, code works outside any."""
 
     is_inherited = False
-    """The code was only started in the transaction's block. Only `follow_threads` makes such an entry."""
+    """The thread or task was started in the transaction's block. Only `follow_threads` makes such an entry."""
     was_left = False
     before: Entry | None = None
     _token: Token[Entry | None] | None = None
@@ -31,7 +31,7 @@ class Entry:
         self.state: State | None = handle._core.state if handle else None
 
     def enter(self, is_with: bool = False) -> Entry:
-        """Makes it current. `is_with` says that a `with` statement of the application does so."""
+        """Makes this entry current. `is_with` says that a `with` statement of the application does so."""
         self.before, self._token = ENTRY.get(), ENTRY.set(self)
         return self
 
@@ -43,7 +43,7 @@ class Entry:
 
     @staticmethod
     def innermost() -> Entry | None:
-        """The variable's value. A block that has ended stays only in the copies of its context, to refuse late work."""
+        """The current entry. A block that has ended stays current only in copies of its context, to refuse late work."""
         if not ((entry := ENTRY.get()) and entry.was_left):
             return entry
         # A token works only in the context that made it. A generator's block may have ended in another one.
@@ -54,18 +54,17 @@ class Entry:
         return entry
 
     def is_lost(self) -> bool:
-        """Whether the calling context lacks its transaction, so that work in the block may not have found that."""
+        """Whether the calling context lacks this entry's transaction, so that work in the block may have run outside it."""
         entry = ENTRY.get()
         while entry and entry.state is not self.state:
             entry = entry.before
         return bool(self._token and not entry)
 
     def is_open(self) -> bool:
-        """Whether it has a transaction that has not ended."""
         return bool(self.state and not self.state.has_ended)
 
     def is_binding(self) -> bool:
-        """Whether work must join it or fail. What is done after a commit cannot leave half of that transaction."""
+        """Whether work must join the entry's transaction or fail. Once that has committed, later work cannot split it."""
         return bool(self.state and self.state.outcome != COMMITTED)
 
     def use(self, is_asked_for: bool = False) -> Any:

@@ -1,7 +1,7 @@
 """Gives PostgreSQL's deferred triggers the settings of the statements that caused them.
 
-A turn is one transaction of one seat. Nothing is sent unless the settings change between two turns.
-docs/internals/tenants.md has the rule.
+A turn is one transaction of one of the application's connections that share a branch. When the settings change between two
+turns, a note records which triggers got rows: each is a cause. Until then nothing is sent. See docs/internals/tenants.md
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ _CHANGED_ROWS = (
 )
 """The counts may include earlier transactions of the session, so the locks tell which tables this one has written."""
 _KEPT_NOTES = "SELECT concat('0', current_setting('covenant.notes', true))"
-"""A rollback takes this number back to what it was at the savepoint."""
+"""Reads the number of the last note, which a rollback takes back to what it was at the savepoint."""
 _LAST_WRITE = object()
-"""It stands for a turn that has the settings of the block's last write."""
+"""Stands for a turn that has the settings of the block's last write."""
 
 
 class _Cause(NamedTuple):
@@ -40,42 +40,39 @@ class _Cause(NamedTuple):
 
 
 class DeferredChecks:
-    """The deferred triggers of one branch."""
-
     def __init__(self, branch: Branch, server: Server) -> None:
         self._branch, self._server = branch, server
         self._turn: object = None
-        """The last one that has written or changed a setting."""
+        """The last turn that has written or changed a setting."""
         self._first_writer: object = None
-        """The first one that has written since the last note."""
+        """The first turn that has written since the last note."""
         self.is_stale = False
-        """A rollback has followed the last note."""
+        """A rollback to a savepoint has followed the last note, so `catch_up` must drop the causes that it has undone."""
         self._can_tell: bool | None = None
         self._changed_rows: dict[str, str] = {}
         self._notes = 0
         self._causes: list[_Cause] = []
         self._settings: dict[object, Settings] = {}
         self._of_writer: Settings | None = None
-        """What the library has overwritten since the last write."""
+        """The values that the last write ran with, for each setting that the library has changed since."""
 
     def ran(self, turn: object, is_write: bool) -> None:
-        """Follows the change of the settings for a statement. Any query may write, but only a write takes the turn."""
+        """Notes a statement whose settings are in place. Any query may write, but only a known write replaces a turn."""
         if is_write or self._turn is None:
             self._turn = turn
         if is_write:
             self._of_writer, self._first_writer = {}, self._first_writer or turn
 
     def overwritten(self, settings: Settings) -> None:
-        """Learns of values that the library is taking away."""
+        """Remembers the old values of settings that the library changes, because the last write ran with them."""
         if self._of_writer is not None:
             self._of_writer = settings | self._of_writer
 
     def undone(self) -> None:
-        """Follows a rollback to a savepoint."""
         self.is_stale = bool(self._can_tell)
 
     async def catch_up(self) -> None:
-        """Comes before a statement. The server's counts keep the rows that a rollback has undone."""
+        """Drops the causes that a rollback has undone. The server's own counts still include their rows."""
         if self.is_stale and self._branch.can_ask():
             self.is_stale, kept = False, int((await self._branch.ask_about_settings(_KEPT_NOTES)).rows[0][0])
             if kept < self._notes:
@@ -85,7 +82,7 @@ class DeferredChecks:
                 self._causes = [one for one in self._causes if one.note <= kept + 1 and one.trigger in self._changed_rows]
 
     async def before_change(self, turn: object, own: Settings) -> None:
-        """Comes before the settings change for a turn. `own` is how they differ from the base."""
+        """Notes the causes so far, before `turn` changes the settings. `own` is how those differ from the first reading."""
         if self._branch.has_snapshot and not self._server.is_mysql:
             if self._turn is not turn and (self._turn or self._notes):
                 await self._note_causes(own, self._turn)

@@ -21,7 +21,7 @@ from ..errors import Aborted, Error, SetupError
 from .formats import hex_of
 
 RENEWAL_PAUSE_S = 5.0
-"""The pause after an answer, and after a question that got none. It is short, because the coordinator's clock may be set."""
+"""How long an answer, or a failed renewal, is good for. It is short, because the coordinator's clock may be set."""
 RENEWAL_AHEAD_S = 2.0
 """An answer that is used this close to the end of that pause is renewed in the background."""
 RENEWAL_TIMEOUT_S = 1.0
@@ -29,7 +29,7 @@ RENEWAL_TIMEOUT_S = 1.0
 GUESS_TIMEOUT_S = 2.0
 """How long a branch in MySQL waits for the first answer, although its transaction may never need the coordinator."""
 GUESS_PAUSE_S = 0.1
-"""The pause between two such questions, so that a busy application makes no new connection for each transaction."""
+"""The pause between two questions of `any_entry`, so that a busy application does not connect for each transaction."""
 _OID = re.compile("[1-9][0-9]{0,9}")
 
 
@@ -41,7 +41,7 @@ class Entry(NamedTuple):
     then_ms: int
     received: float
     role: str = ""
-    """The OID of the agent's role, if it wants attestations."""
+    """The OID of the agent's role. It is empty unless the agent wants attestations."""
 
     def now_ms(self) -> int:
         """The coordinator's time. The local wall clock is never read, because it may be far off."""
@@ -49,7 +49,7 @@ class Entry(NamedTuple):
 
 
 class Directory:
-    """The answers for one coordinator."""
+    """The cached answers of one coordinator, by the name of their database."""
 
     def __init__(self, link: Link) -> None:
         self._link = link
@@ -99,7 +99,7 @@ class Directory:
         self._next_guess = 0.0
 
     async def look_up(self, io: Waiter, database: str, timeout: float) -> Entry:
-        """Raises `SetupError` or `Aborted` if there is no answer."""
+        """The answer about a database, renewed if that is due. Raises `SetupError` or `Aborted` if there is none."""
         if old := self._entries.get(database):
             left_s = self._renewals[database] - time.monotonic()
             if left_s > RENEWAL_AHEAD_S:

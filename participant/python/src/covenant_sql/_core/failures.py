@@ -72,7 +72,7 @@ def program_name() -> str:
 
 
 class Failures:
-    """The reports to one coordinator."""
+    """Sends failure reports to one coordinator, at most one for each database in `REPORT_PAUSE_S`."""
 
     def __init__(self, link: Link) -> None:
         self._link, self._lock = link, threading.Lock()

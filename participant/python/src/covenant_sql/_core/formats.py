@@ -17,12 +17,12 @@ FORMAT_ID = 0x436F7665
 LIST_PREFIX = b"covenant-sql/"
 CONTEXT_HEADER, RECEIPT_HEADER = "covenant-context", "covenant-receipt"
 NO_LOG = "0" * 32
-"""The log of a transaction that had to name one before the coordinator had answered."""
+"""Stands for the coordinator's log in XA ids that were needed before the coordinator had answered."""
 MAX_DURATION_MS = 60_000
 MAX_LISTED_BRANCHES = 32
 MAX_LISTS_BYTES = 4 << 10
 MAX_WRITTEN_DATABASES = MAX_LISTS_BYTES // 88
-"""How many lists fit, because the shortest has 88 bytes."""
+"""How many lists of branches fit into one commit. Each database has one, and the shortest has 88 bytes."""
 MAX_RECEIPT_CHARACTERS = 6_000
 
 _MILLIS = "[1-9][0-9]{0,12}"
@@ -54,12 +54,11 @@ class Global(NamedTuple):
     log: str
 
     def xa_id(self, database: str, number: str) -> XaId:
-        """The id of one branch."""
         bqual = f"{self.log}.{tag_of(database)}.{number}"
         return XaId(f"{self.id}.{self.created}.{self.deadline}", bqual, self.deadline, number)
 
     def write_list(self, numbers: Iterable[str]) -> bytes:
-        """The operation for a database."""
+        """The operation for a database: a list with the numbers of the transaction's prepared branches there."""
         return LIST_PREFIX + " ".join(["1", self.log, str(self.created), str(self.deadline), *numbers]).encode()
 
     def read_list(self, operation: bytes) -> list[str] | None:
@@ -125,12 +124,12 @@ def with_early(operations: dict[str, bytes]) -> dict[str, bytes]:
 
 
 def write_attestation(asked_ms: int, role: str, row: bytes) -> bytes:
-    """The word for a list."""
+    """An attestation as a list carries it: the time of the reading, and a hash of the agent's role and of what was read."""
     return f"attest:{asked_ms}.{hashlib.sha256(role.encode() + b' ' + row).hexdigest()[:12]}".encode()
 
 
 def with_attestations(operations: dict[str, bytes], words: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Puts each word before its list's wish for an early answer, if the lists have room for all."""
+    """Puts each database's attestation into its list, before the word "early", if the lists have room for all."""
     lists = {name: one for name, one in operations.items() if one.startswith(LIST_PREFIX)}
     for name, word in words.items():
         if lists[name].endswith(b" early"):
@@ -143,7 +142,7 @@ def _after_tree(listed: bytes, word: bytes) -> bytes:
 
 
 def new_number(*, is_root: bool) -> str:
-    """A branch's number. Those of the root are marked, because every commit includes them."""
+    """A branch's number. In the service that began the transaction it starts with ffffff: every commit includes those."""
     return "ffffff" + secrets.token_hex(3) if is_root else secrets.token_hex(6)
 
 

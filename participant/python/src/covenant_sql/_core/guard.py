@@ -28,7 +28,7 @@ _ENDING_METHODS = frozenset(
 _LOCKLESS_METHODS = frozenset(
     "cursor transaction start commit rollback close __enter__ __aenter__ __exit__ __aexit__".split()  # noqa: SIM905
 )
-"""These send at most a savepoint. Any other method may send the first statement of a branch."""
+"""These methods send at most a savepoint. Any other method may send the first statement of a branch."""
 _END = object()
 
 
@@ -284,5 +284,4 @@ class Connection(Guarded):
 
 
 def connection_of(branch: Branch, scope: Scope, in_threads: bool) -> Connection:
-    """The connection that the application gets."""
     return Connection(branch, scope, branch.raw, in_threads)

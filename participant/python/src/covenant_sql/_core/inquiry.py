@@ -15,12 +15,12 @@ from .steps import run_aside
 
 INQUIRY_S = 5.0
 _PAUSE_S = 0.05
-"""It follows a connection that has failed. The pool may have more that are dead."""
+"""The pause after a connection that has failed. The pool may have more that are dead."""
 TICKET = (
     "concat_ws(',', extract(epoch FROM pg_postmaster_start_time())::numeric, "
     "extract(epoch FROM now()), pg_current_xact_id_if_assigned())"
 )
-"""Names the server's process, the transaction's begin, and its id there."""
+"""An expression for the server's start time, the transaction's start time, and the transaction's id in that server."""
 _INQUIRY = """DO $$ DECLARE sent numeric[] := ARRAY[TICKET]; id xid8 := sent[3]::text; BEGIN
 IF (extract(epoch FROM pg_postmaster_start_time())::numeric = sent[1] AND id IS NOT NULL
   AND (SELECT stats_reset FROM pg_stat_bgwriter) < to_timestamp(sent[2])) IS NOT TRUE

@@ -44,7 +44,7 @@ _WRAPPING = ("sqlalchemy.", "django.db.")
 CONFIRM_TIMEOUT_S = 1.0
 """How long the coordinator is asked about a transaction whose key shows that it has committed."""
 BEFORE_TRANSACTION: list[Callable[[], None]] = []
-"""What frameworks do at the begin of every transaction."""
+"""Functions of frameworks that run at the begin of every transaction."""
 
 
 class Core(Adding):
@@ -64,9 +64,9 @@ class Core(Adding):
         self.pending: tuple[str, ...] = ()
         self.receipt = self._child = ""
         self._sent: tuple[str, ...] = ()
-        """The databases and participants that Execute named. It is empty if no send can have run."""
+        """The databases and participants that Execute named. It is empty if the coordinator cannot have run that call."""
         self._named_log: str | None = None
-        """The log that its branches name. No other one can decide them."""
+        """The coordinator's log that the XA ids name. An answer from another log does not decide the branches."""
         self._is_handed_over = False
         """The commit may have been sent, or the receipt may have left. From then on, no prepared branch is touched."""
 

@@ -36,7 +36,7 @@ async def holds_table_locks(driver: Driver) -> bool:
 
 
 class LockedBranch(PlainBranch):
-    """BEGIN would release the locks, so it turns autocommit off instead."""
+    """A transaction that begins by turning autocommit off, because BEGIN would release the table locks."""
 
     driver: MysqlDriver
     _had_autocommit = True

@@ -24,7 +24,7 @@ AGENT_TABLES = frozenset(f"covenant_{name}" for name in ("identity", "key", "mar
 _NO_SUCH_XID, _WRONG_XA_STATE, OUTSIDE_XA = 1397, 1399, 1400
 _CANCELLED, _NOT_ROLLED_BACK = 1317, 1196
 ENDING_CONFLICTS = (1020, 1213, 1613, 1614, 3101)
-"""They roll back the whole branch, with its savepoints."""
+"""After these errors the server has rolled back the whole branch, with its savepoints."""
 CONFLICTS = (1205, 3572, *ENDING_CONFLICTS)
 _DUPLICATES = (1022, DUPLICATE, 1586)
 _GRANTS = (
@@ -54,14 +54,14 @@ class _Savepoint(NamedTuple):
 
 
 class MysqlBranch(MysqlTables):
-    """An XA transaction, and the `Watcher` of its driver."""
+    """An XA transaction. As the `Watcher` of its driver, it is told of every statement and every error."""
 
     _is_started = _is_trying = False
     _is_serializable: bool | None = None
     _sql = ""
     """The application's last statement."""
     _has_earlier_answer = False
-    """An error may still be that of the statement before it."""
+    """Results were still unread when `_sql` was sent, so an error may belong to an earlier statement."""
     _characteristics: tuple[str, ...] = ()
     _error: BaseException | None = None
     """The first failed statement that counts, and that no rollback to a savepoint has undone."""
@@ -279,7 +279,7 @@ class MysqlBranch(MysqlTables):
         return self.failed_batch() or (self.swallowed(self._error) if self._error and self.state.is_global else None)
 
     async def _undo(self, *statements: str) -> Misuse | None:
-        """The last one is a rollback. It returns an error if a global transaction has changed a table beyond undoing."""
+        """Runs statements that end with a rollback. Returns an error if a global transaction's change is not undone."""
         if not ((await self._run_all(statements)).warnings and self.state.is_global):
             return None
         if all(int(warning[1]) != _NOT_ROLLED_BACK for warning in (await self.run_own("SHOW WARNINGS")).rows):
@@ -304,7 +304,7 @@ class MysqlBranch(MysqlTables):
 
     @contextmanager
     def _ending(self) -> Iterator[None]:
-        """As `_own`. An error of the application's statement may have rolled back the branch, and then says more."""
+        """Surrounds the statements that end the branch. A failure is blamed on the application's earlier error, if any."""
         self.check_connection()
         try:
             yield
@@ -313,7 +313,7 @@ class MysqlBranch(MysqlTables):
             raise (self.swallowed(self._error) if is_rolled_back else self._explain_own(error)) from error
 
     async def check_commit(self, proves: bool = False, always: bool = False) -> None:
-        """With `proves` it also inserts the proof, unless the branch is read-only and need not be prepared `always`."""
+        """With `proves` it inserts the row that proves the commit, unless the branch is read-only and not `always`."""
 
         def statements() -> list[str]:
             if not (proves and (always or not self._is_read_only)):

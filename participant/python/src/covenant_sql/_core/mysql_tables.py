@@ -12,7 +12,7 @@ from .statements import first_word
 DUPLICATE, _NO_TABLE, _NO_SCHEMA, _READ_ONLY, _IS_NULL = 1062, 1146, 1046, 1792, 1048
 DENIED = (1044, 1142, 1143)
 ELSEWHERE = (_NO_TABLE, _NO_SCHEMA, _IS_NULL)
-"""The selected database is not the agent's."""
+"""These errors mean that the selected database is not the agent's."""
 _NOTED_ID = (
     "/*M! @covenant_connection := GREATEST(CAST(IFNULL(@covenant_connection, 0) AS UNSIGNED), */ CONNECTION_ID() /*M! ) */"
 )
@@ -26,7 +26,7 @@ class MysqlTables(Branch):
     driver: MysqlDriver
     _is_own = _has_session_row = _is_read_only = False
     _has_fences: bool | None = None
-    """It is None until they were tried."""
+    """Whether the two rows of `_fence` are in the session table. It is None until their insertion was tried."""
     _home = ""
     """The database with the agent's tables, once that is known not to be the selected one."""
 
@@ -39,7 +39,7 @@ class MysqlTables(Branch):
             self._is_own = False
 
     async def _run_all(self, statements: Sequence[str]) -> Answer:
-        """Stops at a failure, and has the warnings of the last one. Only MariaDB takes several from every driver."""
+        """Runs statements until one fails, and returns the last answer. Only MariaDB gets them in one round trip."""
         if len(statements) > 1 and self.driver.is_mariadb():
             statements = [f"BEGIN NOT ATOMIC {'; '.join(statements)}; END"]
         answer = Answer()
@@ -51,7 +51,7 @@ class MysqlTables(Branch):
         return f"`{self._home.replace('`', '``')}`.covenant_{name}" if self._home else f"covenant_{name}"
 
     def _if_matching(self, text: str) -> str:
-        """An expression with this text. In another database it is NULL, which no column takes."""
+        """An expression that gives `text` in the agent's database. Elsewhere it gives NULL, which no column takes."""
         database = f"X'{self._home.encode().hex()}'" if self._home else "DATABASE()"
         matches = f" WHERE LEFT(SHA2(CONCAT(seed, {database}), 256), 32) = '{self.identity}'" if self.identity else ""
         return f"(SELECT '{text}' FROM {self._table('identity')}{matches})"
@@ -96,12 +96,12 @@ class MysqlTables(Branch):
                 self._has_fences = True
 
     async def _before_use(self, sql: str) -> None:
-        """Its rows must be deleted where they are, also after the application has selected a tenant's database."""
+        """Notes the selected database before a USE, because the branch's session rows must be deleted there."""
         if (self._has_fences or self._has_session_row) and not self._home and first_word(sql) == "USE":
             self._home = as_text((await self.run_own("SELECT DATABASE()")).rows[0][0])
 
     def _fence_ids(self) -> list[str]:
-        """They differ for each branch, because a prepared one keeps its rows locked while its connection serves others."""
+        """The ids of the two fence rows. They differ by branch, because a prepared one keeps its rows locked."""
         return [f"{str(self.xa_id)[:-1]}!", f"{self.xa_id}~"]
 
     def _deleting_session_rows(self) -> list[str]:

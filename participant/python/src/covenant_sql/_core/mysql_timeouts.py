@@ -20,7 +20,7 @@ class Timeouts:
         self._lowered: dict[str, None] = {}
 
     def _names(self, name: str) -> tuple[str, str, str]:
-        """The value now, the session's own, and ours. Ours is NULL while the timeout is not lowered."""
+        """The variables for the current value, the session's own, and the library's, which is NULL unless it is in force."""
         return f"@@session.{name}", f"{self._prefix}_own_{name}", f"{self._prefix}_{name}"
 
     def lowering(self, limits_s: Mapping[str, float]) -> list[str]:
@@ -35,7 +35,7 @@ class Timeouts:
         return [f"SET {', '.join(changes)}"] if changes else []
 
     def restoring(self) -> list[str]:
-        """Undoes that, except where the application has set a value of its own since."""
+        """Restores the lowered timeouts, except where the application has set a value of its own since."""
         changes = []
         for name in self._lowered:
             now, own, ours = self._names(name)

@@ -18,7 +18,7 @@ MAX_DEPTH = 16
 
 
 class Nesting:
-    """The steps of one child. From its first savepoint to its last statement it is `State.innermost`, or above that."""
+    """Begins and ends one child. In between, its scope is `State.innermost` or an ancestor of that."""
 
     def __init__(self, core: Core, handle: Scope, name: str) -> None:
         self._core, self._state, self._handle, self._name = core, core.state, handle, name
@@ -27,7 +27,7 @@ class Nesting:
         self.scope.is_aborted = True
 
     async def begin(self, io: Waiter) -> None:
-        """If it raises, there is no child."""
+        """Flushes the members and sets the child's savepoints. If it raises, there is no child to end."""
         await self._core.nesting(io, lambda: self._begin(io))
 
     async def _begin(self, io: Waiter) -> None:
@@ -93,7 +93,7 @@ class Nesting:
             self._state.is_at_savepoint = False
 
     async def end(self, io: Waiter, error: BaseException | None) -> None:
-        """Commits, or aborts after the block's `error`. It raises if it has a better error."""
+        """Commits the child, or aborts it after the block's `error`. It raises if another error explains more."""
         await self._core.nesting(io, lambda: self._end(io, error))
 
     async def _end(self, io: Waiter, error: BaseException | None) -> None:

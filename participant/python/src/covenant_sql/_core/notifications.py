@@ -12,8 +12,6 @@ _OWN_IDS = "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() AND lockt
 
 
 class Notifications:
-    """Those of one branch."""
-
     def __init__(self, driver: PostgresDriver, number: str) -> None:
         self._driver, self._number, self._ids_before = driver, number, 0
         self._is_new = self._has_any = False
@@ -23,7 +21,7 @@ class Notifications:
         self._is_new |= "Async_Notify(" in message
 
     async def trace(self, is_enclosed: bool = False) -> None:
-        """Follows the begin of the branch."""
+        """Makes the server report each NOTIFY. It must run just after the begin of the branch."""
         await self._driver.run("SET LOCAL trace_notify = on; SET LOCAL client_min_messages = debug1")
         if is_enclosed:
             self._ids_before = await self._count_ids()
@@ -32,11 +30,11 @@ class Notifications:
         return int((await self._driver.run(_OWN_IDS)).rows[0][0])
 
     async def has_written(self) -> bool:
-        """For a branch inside the transaction of a test. Its savepoint gets an id of its own at its first write."""
+        """Whether a branch inside a test's transaction has written. Its savepoint gets an id at its first write."""
         return await self._count_ids() > self._ids_before
 
     async def note(self) -> None:
-        """Keeps what it has heard in a setting, which a rollback to a savepoint undoes together with the notification."""
+        """Records a new NOTIFY in a setting, which a rollback to a savepoint undoes together with the notification."""
         if self._is_new and not self._driver.is_busy():
             self._is_new = False
             if self._driver.status() is Status.IN_TRANSACTION:
@@ -44,6 +42,6 @@ class Notifications:
                 await self._driver.run(f"SET LOCAL covenant.notified = '{self._number}'")
 
     async def are_waiting(self) -> bool:
-        """Whether a commit would deliver any."""
+        """Whether a commit would deliver a notification."""
         await self.note()
         return self._has_any and as_text((await self._driver.show(["covenant.notified"]))[0]) == self._number

@@ -54,13 +54,14 @@ class Opening:
         self.branches: dict[str, Branch] = {}
         self.members: list[Member] = []
         self.recorded: Recorded | None = None
-        """It stands in for the coordinator in test mode."""
+        """Stands in for the coordinator in test mode, and is None otherwise."""
         self.has_key = False
         self.was_too_early = False
-        """It failed only because the coordinator had not answered when a branch began. It has since."""
+        """The transaction failed only because a branch began before the coordinator's first answer, which has come since."""
         self._timeout, self._lock_timeout = timeout, lock_timeout or LOCK_TIMEOUT_S
         self._first_use: float | None = None
         self._opening: dict[str, str] = {}
+        """The database of each branch that is being opened, by the branch's key. Other users of that key wait."""
         self._identities: dict[str, str] = {}
         self._must_become_global = False
         self._nesting: list[object] = []
@@ -69,7 +70,7 @@ class Opening:
 
     @contextmanager
     def failing(self) -> Iterator[None]:
-        """Surrounds a call of the application. If it raises, the transaction cannot commit without that part."""
+        """Surrounds a call of the application. The library's errors and bad arguments in it fail the whole transaction."""
         self.state.check()
         try:
             yield
@@ -102,7 +103,7 @@ class Opening:
             return self.state.whole
 
     async def _entry(self, io: Waiter, database: str) -> Entry:
-        """What the coordinator says about a database. It raises unless that has the transaction's log."""
+        """What the coordinator says about a database. It raises unless the answer names the transaction's log."""
         directory = self.setup.directory
         for _ in range(2):
             entry = await directory.look_up(io, database, max(POLL_S, min(self.setup.call_timeout, self.state.left_s())))
@@ -118,7 +119,7 @@ class Opening:
         raise Aborted("OTHER_LOG", why)
 
     async def become_global(self, io: Waiter) -> Global:
-        """Comes before the use of a second database or a service, and before an operation or an event counts."""
+        """Makes the transaction global. That must precede a second database, a call, an operation or an event."""
         await run_steps(io, await self._widen(io), Branch.catch_up_reserved, self.state.left_s())
         if not self.state.is_test:
             self.state.check()
@@ -226,7 +227,7 @@ class Opening:
         return key in self._opening
 
     def adopt(self, name: str, lease: Lease, began_at: float, has_written: bool) -> PostgresBranch:
-        """Makes the first branch of a transaction that is open in PostgreSQL."""
+        """Makes a transaction that is already open in PostgreSQL the first branch of this one."""
         self._first_use = began_at
         self.state.check_sql(name)
         self.branches[name] = branch = PostgresBranch(self.state, name, lease, self.setup.failures)
@@ -328,7 +329,6 @@ class Opening:
         return bool(self._opening or self.state.is_at_savepoint or any(one.is_used() for one in self.branches.values()))
 
     def check_nothing_runs(self) -> None:
-        """Raises if a statement is running."""
         with self.state.lock:
             if self.is_busy():
                 raise Misuse("STILL_RUNNING", "a statement is still running, or was not awaited; wait for it in the block")

@@ -10,7 +10,7 @@ from .statements import ending_in
 
 
 class PlainBranch(Branch):
-    """It needs only what every SQL database has."""
+    """A branch that uses only BEGIN, COMMIT, ROLLBACK and savepoints."""
 
     _is_enclosed = False
 

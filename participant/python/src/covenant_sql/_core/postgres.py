@@ -26,7 +26,7 @@ _ENDED = "covenant_transaction_has_ended"
 """A setting that does not exist. Reading it fails, and so keeps the COMMIT behind it from running."""
 _IS_OURS = "current_setting('covenant.branch', true) IS NOT DISTINCT FROM 'open'"
 QUERIES = ("SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "WITH")
-"""These take the snapshot, so that a SELECT of the library before them changes nothing."""
+"""Statements with these first words take the snapshot, so a SELECT of the library just before them changes nothing."""
 _AT_SAVEPOINTS = ("SAVEPOINT", "RELEASE", "ROLLBACK")
 _ABOUT_SETTINGS = re.compile("ROLLBACK|SAVEPOINT|RESET", re.IGNORECASE)
 _ROLLBACK = re.compile(r"\bROLLBACK\b", re.IGNORECASE)
@@ -90,18 +90,18 @@ class PostgresBranch(Branch):
     _name_before: str | None = None
     """The application_name that shows that a rollback to an older savepoint has undone the announcement."""
     _has_late_timeouts = False
-    """Such a rollback may undo its timeouts, and it has no label that would show that."""
+    """A rollback to an older savepoint may undo the announced timeouts, and no application_name would show that."""
     _has_lock = _has_open_flag = _has_savepoint = _is_exposed = False
     _is_open_flag_late = False
     """The open flag followed a savepoint, so a rollback may undo it. To set an earlier flag again would hide a COMMIT."""
     has_snapshot = False
     _claim_wait: float | None = None
-    """The lock timeout of the claim for which `open` has got the session ready."""
+    """The lock timeout that `open` has set for the claim of a key, or None if it has set none."""
     _early: tuple[str, ...] | None = ()
-    """All statements so far, if they have left nothing that a new begin could not repeat."""
+    """The statements before the snapshot, if a new transaction could repeat them all. Otherwise it is None."""
     is_blank = True
     attestations: Attestations | None = None
-    """Only a branch of the root is attested."""
+    """It is set only in the service that began the transaction, because a called service's branches are not attested."""
     answer: Commit | BaseException | None = None
     """What has come of a COMMIT that was sent before the transaction became a branch."""
 
@@ -208,7 +208,7 @@ class PostgresBranch(Branch):
         return is_due and not self.is_blank and self.driver.status() is Status.IN_TRANSACTION
 
     def _lacking(self) -> tuple[dict[str, str], dict[str, int]]:
-        """The settings and the timeouts that the caller must send."""
+        """The settings and the timeouts of the next announcement. The caller must send them."""
         state, texts = self.state, {}
         if not self._has_open_flag or (self._is_open_flag_late and self._is_undone()):
             texts["covenant.branch"], self._is_open_flag_late = "open", self._has_savepoint
@@ -319,7 +319,7 @@ class PostgresBranch(Branch):
         return self.has_written
 
     async def check_as_only_writer(self) -> None:
-        """Makes the checks of the proof, and makes its commit as durable as a prepared branch's."""
+        """Makes the checks of a prepare, but writes no proof. The one-phase commit becomes as durable as a prepared one."""
         self._check_idle()
         self.check_connection()
         await self._before_own_query()
@@ -352,7 +352,7 @@ class PostgresBranch(Branch):
             await self.driver.restore()
 
     async def _end_reader(self, gid: str, wrote_elsewhere: bool, holds_locks: bool, is_standby: bool) -> bool:
-        """Deals with a branch that changed no row. It returns False if that must be prepared like any other."""
+        """Makes a branch that changed no row a reader. It returns False if the branch must be prepared like any other."""
         if wrote_elsewhere or (self.state.is_called and holds_locks):
             return False
         if self.state.is_called and not is_standby:

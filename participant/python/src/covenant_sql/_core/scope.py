@@ -28,7 +28,7 @@ class Scope:
         self.depth: int = parent.depth + 1 if parent else 0
         self.is_committed = self.is_aborted = False
         self.failure: Error | None = None
-        """Why this child cannot commit. Its abort undoes that."""
+        """Why this child cannot commit. The failure ends with the child's abort, and does not reach its parent."""
         self.participants: set[str] = set()
         self.events = 0
         self._below: list[TreeNode] = []
@@ -39,7 +39,7 @@ class Scope:
         return [*self.parent.path(), self] if self.parent else [self]
 
     def is_dropped(self) -> bool:
-        """Whether it was aborted, by itself or with an ancestor."""
+        """Whether this scope or one of its ancestors was aborted."""
         return self.is_aborted or bool(self.parent and self.parent.is_dropped())
 
     def here(self) -> Scope:
@@ -61,7 +61,6 @@ class Scope:
         self._add(child._nodes(), child._omitted)
 
     def add_call(self, target: str, tree: Tree) -> None:
-        """Records a call, with the tree of its receipt."""
         nodes: Sequence[TreeNode] = tree.nodes
         if not nodes or nodes[0].depth or not all(0 < after.depth <= before.depth + 1 for before, after in pairwise(nodes)):
             nodes = [TreeNode()]

@@ -20,7 +20,7 @@ from ..errors import Misuse
 from .statements import first_word, without_mysql_literals
 
 Settings = dict[str, str | None]
-"""None, or no entry, stands for the default. A variable has no entry only if its name was not known."""
+"""Values by name. None, or no entry, stands for the default. A variable has no entry only if its name was not known."""
 Run = Callable[[str], Awaitable[Answer]]
 
 MAX_VARIABLES = 256
@@ -29,7 +29,7 @@ CATALOG_S = 60.0
 _MAX_CACHED_CHARACTERS = 8192
 
 _NOT_COMPARED = "lock_timeout|statement_timeout|idle_in_transaction_session_timeout|application_name|client_encoding"
-"""The transaction itself sets the first four, and the driver the last."""
+"""Settings that readings leave out. The library sets the first four, and the driver the last."""
 _SETS = re.compile(
     r"(?:^|;)(?:\s|/\*(?:[^*]|\*(?!/))*\*/|--[^\n]*\n)*(?:SET|RESET|USE)\b"
     rf"(?!\s+(?:(?:LOCAL|SESSION)\s+)?(?:TRANSACTION|CONSTRAINTS|CHARACTERISTICS|STATEMENT|{_NOT_COMPARED})\b)(\s+LOCAL\b)?",
@@ -153,19 +153,19 @@ def is_variable(name: str) -> bool:
 
 
 def difference(old: Settings, new: Settings) -> Settings:
-    """What must be written to get from one to the other."""
+    """The settings that must be written to get from `old` to `new`. A variable that either one lacks is left out."""
     names = (name for name in {**old, **new} if not is_variable(name) or (name in old and name in new))
     return {name: new.get(name) for name in names if old.get(name) != new.get(name)}
 
 
 def set_by(text: str, settings: Settings) -> Settings:
-    """The settings that a statement names. No difference shows that it has made a local value last."""
+    """The values of the settings that a statement sets. Comparing readings would miss a local value that it made lasting."""
     names = map(str.lower, _TARGET.findall(text.replace('"', "")))
     return {name: settings.get(name) for name in names if name in settings or name == "search_path"}
 
 
 def add_variables(old: Settings, new: Settings) -> None:
-    """Completes a reading with the variables whose names were not known then."""
+    """Adds to `old` the variables of `new` whose names were not known when `old` was read."""
     old.update({name: value for name, value in new.items() if is_variable(name) and name not in old})
 
 
@@ -197,7 +197,7 @@ class Server:
         return bool(self.setters) or not self._knows_catalog()
 
     def is_local(self, effect: Effect, text: str) -> bool:
-        """Whether a statement's change ends with its transaction. Unless it names a function, all must agree on that."""
+        """Whether a statement's change ends with its transaction. If it names no known setter, all setters must be local."""
         if effect is not Effect.HIDDEN:
             return effect is Effect.LOCAL
         named = {self.setters[word] for word in re.findall(r"\w+", text.lower()) if word in self.setters}
@@ -213,7 +213,7 @@ class Server:
             self.variables |= new
 
     def learn(self, text: str, values: Any = None) -> Effect:
-        """Comes before a statement of the application."""
+        """Notes the variables that a statement names, and returns what it may do to the settings."""
         effect = self._effect(text, values)
         self.has_seen_setter = self.has_seen_setter or bool(effect) or could_set(text)
         return effect
@@ -263,7 +263,7 @@ class Server:
         return found | {name: _mysql_literal(next(row), next(row), next(row)) for name in names}
 
     async def write(self, run: Run, settings: Settings, is_local: bool) -> None:
-        """Only PostgreSQL has settings that end with the transaction. It refuses another `database`."""
+        """Writes settings. `is_local` counts only in PostgreSQL, which also refuses a change of `database`."""
         others = sorted(settings.keys() - {"role"})
         if self.is_mysql:
             # The role decides which schemas it may use.

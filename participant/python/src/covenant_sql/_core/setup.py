@@ -38,7 +38,7 @@ RELEASE_TIMEOUT_S = 1.0
 ABANDON_TIMEOUT_S = 10.0
 """How long AbandonTransaction is tried. It outlasts a takeover from a frozen owner."""
 MAX_RELEASES = 256
-"""The most such calls that are under way. Further ones are left to the sweep."""
+"""The most ReleaseBranches and AbandonTransaction calls under way. Further branches are left to the agent's sweep."""
 DEADLOCK_TIMEOUT_S = 1.0
 """How long the coordinator is asked whether a transaction is a deadlock's victim."""
 FRAMEWORK_SOURCES: list[Callable[[str, object], Source | None]] = []
@@ -104,7 +104,6 @@ class Setup:
             prepare()
 
     def source(self, name: str) -> Source:
-        """The source of a database's connections."""
         if name not in self.sources:
             raise Misuse("DATABASE_UNKNOWN", f"there is no database {name!r}; give one of {', '.join(self.sources)}")
         return self.sources[name]
@@ -144,7 +143,7 @@ class Setup:
         return self._send(id, "AbandonTransaction", request, database.AbandonTransactionResponse, ABANDON_TIMEOUT_S)
 
     async def wait_for(self, io: Waiter, releases: Iterable[Future[None]]) -> None:
-        """Waits until the coordinator has got those requests, or their time is up."""
+        """Waits until the requests of `release` or `abandon` have ended, for at most `RELEASE_TIMEOUT_S`."""
         await io.wait(releases, RELEASE_TIMEOUT_S)
 
     def _send(self, id: str, method: str, request: Message, answer: type[Message], limit_s: float) -> list[Future[None]]:

@@ -27,7 +27,7 @@ _WRITES = ("INSERT", "UPDATE", "DELETE", "MERGE", "WITH", "CALL")
 class _Change:
     effect: Effect
     scope: Scope | None
-    """The root or the child whose abort undoes it."""
+    """The root or the child whose abort undoes the change. It is None if no abort does."""
     is_committed: bool
     values: Settings = field(default_factory=dict)
     text: str = ""
@@ -35,11 +35,11 @@ class _Change:
 
 @dataclass
 class Unseen:
-    """What may have changed the settings before the first reading, and so may be in the base."""
+    """Something that may have changed the settings before their first reading, which would then include the change."""
 
     seat: Seat
     call: str | None
-    """A statement with an effect. It is empty for one that only could have one, and None for the driver's connection."""
+    """The statement that sets something. It is empty if that is only possible, and None for direct use of the driver."""
     has_left: bool = False
 
 
@@ -56,37 +56,37 @@ class Seat:
     def __init__(self, origin: Settings | None = None, carried: Settings | None = None) -> None:
         """`carried` takes the place of `origin` until the end of the transaction that it had begun before it joined."""
         self._later_origin, self.origin = origin, carried or origin
-        """The settings that it came with. None stands for those of the branch's own connection."""
+        """The settings that the seat came with. None stands for those of the branch's own connection."""
         self.changes: list[_Change] = []
         self.savepoints: dict[str, int] = {}
         self.has_called = False
-        """It has run a function that may have changed a setting."""
+        """The seat has run a function that may have changed a setting."""
         self.turn = object()
-        """It stands for the transaction that the application takes it to be in."""
+        """Identifies the transaction that the application takes the seat to be in. It is replaced at every `end`."""
         self.is_reset_refused = False
         self.has_worked = False
-        """It has run a statement that sets nothing, since its last `commit()` or `rollback()`."""
+        """The seat has run a statement that sets nothing, since its last `commit()` or `rollback()`."""
         self.is_due = False
-        """It has dropped changes that the server still has."""
+        """The session may have other settings than the seat wants, so they must be compared before its next statement."""
 
     def begin_with(self, origin: Settings | None) -> None:
-        """Gives it the origin that could not be known when it joined."""
+        """Sets the settings that the seat came with, if they could not be known when it joined."""
         self._later_origin = self.origin = origin
 
     def chosen(self) -> Settings:
-        """What its own statements have set."""
+        """The settings that the seat's own statements have set, apart from those of aborted children."""
         return _merged(self.changes)
 
     def lasting(self, has_committed: bool = False) -> Settings:
-        """What they have set beyond the end of the transaction."""
+        """The settings that the seat's statements have set beyond the end of the transaction."""
         return _merged([one for one in self.changes if one.effect is Effect.LASTING and (has_committed or one.is_committed)])
 
     def hidden(self) -> set[str]:
-        """The settings that its functions have changed."""
+        """The names of the settings that the seat has changed by calling functions."""
         return {name for one in self.changes if one.effect is Effect.HIDDEN for name in one.values}
 
     def end(self, keep: bool, server: Server) -> None:
-        """Follows its `commit()` or `rollback()`, which the server does not see."""
+        """Drops the changes that the seat's `commit()` or `rollback()` would end. The server sees neither call."""
         kept = [one for one in self.changes if one.is_committed or (keep and not server.is_local(one.effect, one.text))]
         self.is_due |= len(kept) < len(self.changes) or self.origin is not self._later_origin
         self.origin = self._later_origin
@@ -107,36 +107,36 @@ def _merged(changes: list[_Change]) -> Settings:
 
 
 class Sharing:
-    """The seats of one branch."""
+    """The seats of one branch. Before each statement, the session gets the settings of the seat that sends it."""
 
     def __init__(self, branch: Branch, server: Server) -> None:
         self._branch, self._server, self._checks = branch, server, DeferredChecks(branch, server)
         self.handle = Seat()
-        """That of `tx.connection()` and `tx.session()`. What it sets holds for all."""
+        """The seat of `tx.connection()` and `tx.session()`. What it sets holds for all seats."""
         self.current: Seat | None = None
         self._turn: object = None
         self.base: Settings | None = None
-        """The first reading."""
+        """The session's settings at their first reading. It is None until a reading has been necessary."""
         self.unseen: Unseen | None = None
         self._actual: Settings = {}
         self._pending: _Change | None = None
         """The last statement's change, whose values have not been read."""
         self._stale: _Rollback | None = None
         self.left = Seat()
-        """What lasts on the connection that would have returned to the pool last."""
+        """Holds the changes of the seat that left last, which the pool's next user would find without Covenant."""
         self.changed_names: dict[Effect, set[str]] = defaultdict(set)
-        """The settings that any seat has changed on the branch's connection."""
+        """The names of the settings that were changed on the branch's connection, by how long the change lasts."""
         self._local: dict[str, _Change] = {}
         """The last local change of each setting, for the warning about one that a statement lacks."""
         self.is_shared = False
-        """It has had a second seat."""
+        """The branch has had a second seat."""
 
     def is_varied(self) -> bool:
         """Whether any setting has changed."""
         return any(self.changed_names.values())
 
     def seat_from_pool(self, origin: Settings | None = None, hooked: Container[str] = ()) -> Seat:
-        """A seat that gets what the last one has left, as the next user of a connection does, unless a hook has set it."""
+        """A new seat with the changes of the last one that left, apart from the settings that a pool's hook has set."""
         seat = Seat(origin)
         for one in self.left.changes:
             values = {name: value for name, value in one.values.items() if name not in hooked}
@@ -144,13 +144,13 @@ class Sharing:
         return seat
 
     def leave(self, seat: Seat) -> None:
-        """Its connection would be back in the pool. Its last change may not have been read yet."""
+        """Notes that the seat's connection would be back in its pool. Its last change may not have been read yet."""
         self.left.changes = list(seat.changes)
         if self.unseen and self.unseen.seat is seat:
             self.unseen.has_left = True
 
     def ran_unseen(self, seat: Seat, call: str | None) -> None:
-        """As `Unseen`. What the handle sets belongs in the base."""
+        """Notes that a seat may have changed settings before the first reading. What the handle sets belongs in that."""
         if self.base is None and seat is not self.handle and not (self.unseen and self.unseen.call != ""):
             self.unseen = Unseen(seat, call)
 
@@ -200,11 +200,9 @@ class Sharing:
         return difference(self.base or {}, self._actual)
 
     def has_checks(self) -> bool:
-        """As `Lease.has_checks`."""
         return self._checks.is_due()
 
     async def before_commit(self) -> None:
-        """As `Lease.before_commit`."""
         await self.read()
         await self._checks.before_commit(self._common(), self._actual, self._own())
 
@@ -228,7 +226,7 @@ class Sharing:
         return not (self.is_ready_for(seat) and self._server.is_complete(self._actual))
 
     async def _sit(self, seat: Seat, effect: Effect, is_early: bool, must_read: bool) -> None:
-        """Gives the connection the settings of a seat. A writing takes the snapshot, so `is_early` puts that off."""
+        """Gives the session a seat's settings. That takes the snapshot, so `is_early` puts it off unless roles differ."""
         wrong: Settings = {}
         await self._checks.catch_up()
         if must_read or self._must_read(seat, effect):
@@ -298,7 +296,7 @@ class Sharing:
         return [name for name in kept if self._actual.get(name) == self.base.get(name) != self._local[name].values[name]]
 
     def _can_put_off(self, word: str, effect: Effect) -> bool:
-        """A reading would take the snapshot, before which the application may want to choose a level or lock a table."""
+        """Whether a reading can wait. It takes the snapshot, before which the application may choose a level or lock."""
         if not (pending := self._pending):
             return True
         is_alike = not effect or (effect is pending.effect and not pending.is_committed)
@@ -311,12 +309,12 @@ class Sharing:
         return self._branch.has_snapshot or (self._pending.effect is Effect.LASTING and self._branch.reads_freely())
 
     async def settle(self) -> None:
-        """Comes before a child's savepoint and before a rollback."""
+        """Reads a pending change. It must run before a child's savepoint and before a rollback."""
         if self._pending and self._branch.can_ask():
             await self.read()
 
     def undone(self, is_by_handle: bool = False) -> None:
-        """Follows a rollback to a savepoint, which also undoes what other seats and `sit` have set."""
+        """Follows a rollback to a savepoint, which also undoes what other seats and the library have set."""
         if self._pending:
             self._pending.text = ""
         if self.is_varied() and not self._server.is_mysql:

@@ -21,7 +21,7 @@ class SharingRule:
         self.warns_of_loss, self._warns_of_mixed = choice is None, True
 
     def lost(self, database: str, names: Iterable[str]) -> None:
-        """A statement runs without local settings that its block has made."""
+        """Warns once, if no option was chosen, that a statement runs without local settings that its block has made."""
         if self.warns_of_loss and (names := ", ".join(sorted(names))):
             self.warns_of_loss = False
             log.warning(
@@ -33,7 +33,7 @@ class SharingRule:
             )
 
     def mixed(self, database: str, names: Iterable[str]) -> None:
-        """A deferred trigger cannot get the settings of all statements that have caused it."""
+        """Warns once that a deferred trigger cannot get the settings of all its statements, or raises under "strict"."""
         why = f"a deferred trigger in {database} runs with one value of {', '.join(sorted(names))}, but its rows had others"
         if self._is_strict:
             raise Misuse("OTHER_SETTINGS", f"{why}, so nothing was committed; use one tenant in each transaction")

@@ -46,7 +46,7 @@ class Lease:
         return as_text(getattr(self.raw, "db", None) or "")
 
     def opened(self, branch: Any) -> None:
-        """The connection is in the transaction now, and has run no statement of the application."""
+        """Runs when the connection is in the transaction, and has run no statement of the application."""
 
     async def before(self, query: object, values: object) -> None:
         """Comes before a statement that does not pass the framework which has lent the connection."""
@@ -56,7 +56,7 @@ class Lease:
         return False
 
     async def before_commit(self) -> None:
-        """Gives them those."""
+        """Gives deferred triggers the settings of the statements that caused them."""
 
     async def settle(self) -> None:
         """Comes before the library sets or ends a child's savepoint, or rolls back."""

@@ -36,7 +36,7 @@ class Member:
     """A framework's part in a transaction, such as a session. It overrides the moments that it needs."""
 
     ends_first = False
-    """Its `ended` runs no code of the application."""
+    """The member's `ended` runs no code of the application, and is called before that of other members."""
 
     async def opened(self, io: Waiter, branch: Any) -> None:
         """Runs when a branch has been opened, before the application uses it."""
@@ -82,7 +82,7 @@ class State:
     def __init__(self, id: str, lock_timeout: float, ask: Callable[[Waiter, str], Awaitable[Deadlock | None]]) -> None:
         self.id, self.lock, self._ask = id, threading.RLock(), ask
         self.lock_timeout = lock_timeout
-        """It is infinite while the database's own applies."""
+        """The longest wait for a lock, in seconds. It is infinite while the database's own timeout applies."""
         self.root = self.innermost = Scope()
         """Only the innermost open child may run SQL, because its savepoints cover whatever follows."""
         self.is_at_savepoint = False
@@ -90,12 +90,14 @@ class State:
         self.deadlock: Deadlock | None = None
         self._as_victim: Conflict | None = None
         self._signs = self._signs_asked = self._last_cancellation = 0
+        """Signs of a deadlock are numbered: the last one, the last one asked about, and the last cancelled statement."""
         self.partial_effect: Misuse | None = None
         self.follows_part = False
         """A statement of the same block has committed by itself, so no error can say that nothing took effect."""
         self.has_ended = True
-        """Also true before the block begins."""
+        """The transaction takes no more work. This is also true before its block begins."""
         self.failure: Error | None = None
+        """Once it is set, the transaction cannot commit, and `check` raises it until the end."""
         self.until = math.inf
         """The deadline on the monotonic clock."""
         self.whole: Global | None = None
@@ -104,7 +106,7 @@ class State:
         self._writers: set[str] = set()
         self.outcome = ""
         self.began_at = self.ended_at = math.inf
-        """The times of its block on the monotonic clock."""
+        """When the transaction began and ended, on the monotonic clock."""
         self.process, self.thread = os.getpid(), threading.get_ident()
 
     @property
@@ -113,7 +115,6 @@ class State:
         return self.is_global and not self.is_test
 
     def left_s(self) -> float:
-        """The time until the deadline."""
         return self.until - time.monotonic()
 
     def own(self, error: E) -> E:
@@ -137,7 +138,7 @@ class State:
             self.fail(error)
 
     def count_writer(self, database: str) -> None:
-        """Notes that a branch there is certain to be prepared. It fails the transaction if no commit could list them all."""
+        """Notes a database whose branch will be prepared. It fails the transaction if one commit cannot list so many."""
         self._writers.add(database)
         if len(self._writers) > MAX_WRITTEN_DATABASES and not self.is_test:
             why = f"the transaction writes to more than {MAX_WRITTEN_DATABASES} databases"
@@ -151,7 +152,7 @@ class State:
                 self._last_cancellation = self._signs
 
     async def find_deadlock(self, io: Waiter) -> Conflict | None:
-        """Asks the coordinator if there is a new reason to. A victim fails as a whole, and so does a possible one."""
+        """Asks the coordinator after a new sign of a deadlock. A victim fails as a whole, and so does a possible victim."""
         if (signs := self._signs) > self._signs_asked and not self.deadlock:
             # Without an answer it stays so. Asking for longer would not help, because a standby knows no earlier deadlock.
             is_unexplained = self._last_cancellation > self._signs_asked
@@ -174,7 +175,6 @@ class State:
         return self.partial_effect
 
     def too_late(self) -> Aborted:
-        """The error for a deadline that has passed."""
         return self.fail(
             Aborted("DEADLINE_EXCEEDED", "the transaction's deadline has passed; do less, or raise its timeout")
         )

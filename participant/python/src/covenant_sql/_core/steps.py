@@ -29,7 +29,7 @@ CLEAN_UP_S = 5.0
 MAX_WAIT_S = 3600.0
 """A wait without a deadline is made of waits of this length."""
 SCAN_PERIOD_S = 0.2
-"""A scan is cheaper than a timer for each step, which would wake a thread each time."""
+"""How often overdue steps are looked for. That is cheaper than a timer for each step, which would wake a thread."""
 
 Step = Callable[[Branch], Coroutine[Any, Any, Any]]
 _tasks: set[asyncio.Task[Any]] = set()

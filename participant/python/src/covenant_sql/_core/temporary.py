@@ -34,14 +34,14 @@ class Statements:
         self._has_temporary = self._is_hidden = False
 
     def add(self, sql: str) -> None:
-        """Keeps a text of the application."""
+        """Keeps a statement of the application unless it is a single SELECT, up to `MAX_CHARACTERS` in all."""
         if (";" in sql or not _QUERY.match(sql)) and sql not in self._texts:
             self._characters += len(sql)
             if self._characters <= MAX_CHARACTERS:
                 self._texts.add(sql)
 
     async def suspect(self, run: Callable[[str], Awaitable[Answer]]) -> str | None:
-        """After the warning: None if temporary tables explain it, and an empty name if they cannot."""
+        """The table that may explain an incomplete rollback: None if only temporary ones can, and empty if unknown."""
         used = set(_WORD.findall(" ".join(self._texts).lower()))
         self._is_hidden = self._characters > MAX_CHARACTERS or "call" in used or "execute" in used
         if not (self._is_hidden or "temporary" in used):
@@ -52,7 +52,7 @@ class Statements:
         return found
 
     async def drop_temporary_tables(self, run: Callable[[str], Awaitable[Answer]], database: str) -> None:
-        """Follows the check. MariaDB writes to freed memory if one is dropped while the branch is prepared."""
+        """Drops the temporary tables before the prepare. MariaDB writes to freed memory if one is dropped after it."""
         if not self._has_temporary:
             return
         if self._is_hidden:

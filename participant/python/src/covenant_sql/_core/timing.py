@@ -15,7 +15,7 @@ class Timing:
     has_warned: bool = False
 
     def warn(self, difference: str) -> None:
-        """Comes where the option decides the result."""
+        """Warns once, if the option is not set, that it would have changed the result."""
         if self.is_before_response is None and not self.has_warned:
             self.has_warned = True
             way_out = "give Covenant commit_before_response=True for the order of 0.1.3, or False to keep this one"

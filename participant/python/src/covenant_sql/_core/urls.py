@@ -26,7 +26,6 @@ def may_show_password(error: BaseException) -> bool:
 
 
 def connector(name: str, url: str, for_asyncio: bool) -> Callable[[], Any]:
-    """A function that connects to the URL."""
     scheme = url.partition("://")[0]
     try:
         if scheme in ("postgres", "postgresql"):

@@ -26,7 +26,7 @@ class Work:
         self.additions: list[tuple[Scope, Callable[[Work], None]]] = []
 
     def add_for(self, scope: Scope, add: Callable[[Work], None]) -> None:
-        """Makes an addition, and remembers whose it is."""
+        """Makes an addition, and remembers its scope so that `split` can drop it."""
         self.additions.append((scope, add))
         add(self)
 
@@ -40,7 +40,6 @@ class Work:
         return kept, dropped
 
     def add_branches(self, database: str, numbers: Sequence[str]) -> None:
-        """Adds prepared branches."""
         self.numbers[database] = list(dict.fromkeys([*self.numbers.get(database, ()), *numbers]))
 
     def add_operation(self, participant: str, operation: bytes) -> None:
@@ -55,7 +54,6 @@ class Work:
         self.operations[participant] = operation
 
     def add_events(self, events: Sequence[Event]) -> None:
-        """Adds events after those that it has."""
         event_bounds.check([*self.events, *events])
         self.events += events
 

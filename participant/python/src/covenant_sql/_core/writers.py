@@ -27,7 +27,7 @@ async def only_writer(core: Opening, io: Waiter, branches: list[Branch]) -> Bran
 async def refuse_notifications(
     core: Opening, io: Waiter, branches: list[Branch], is_only_sql: bool, is_called: bool
 ) -> None:
-    """In test mode, it raises if a branch that has sent NOTIFY would be prepared."""
+    """Raises in test mode if a branch that has sent NOTIFY would have been prepared, which PostgreSQL refuses."""
 
     async def is_refused(branch: Branch) -> bool:
         has_notified = branch.notifications and await branch.notifications.are_waiting()

@@ -170,8 +170,6 @@ class Report(NamedTuple):
 
 
 class PostgresDriver(Driver):
-    """A driver for PostgreSQL."""
-
     gives_all_rows = False
     """`run` returns the rows of several statements. Otherwise it gets several only if their rows are not needed."""
 
@@ -283,7 +281,6 @@ class MysqlDriver(Driver):
         return bool(result and (result.unbuffered_active or result.has_next))
 
     def is_mariadb(self) -> bool:
-        """Whether the server is MariaDB."""
         return "MariaDB" in self.raw.get_server_info()
 
     def number(self, error: BaseException) -> int:

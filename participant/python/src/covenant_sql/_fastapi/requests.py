@@ -93,7 +93,6 @@ class Request:
         return value
 
     def is_in_block(self) -> bool:
-        """Whether a dependency has a block open."""
         return any(entry.is_open() for entry in self.entries)
 
     def _unfinished(self, only_early: bool) -> list[Holder]:

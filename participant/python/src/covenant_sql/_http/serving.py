@@ -20,7 +20,6 @@ class Refusal(NamedTuple):
     body: bytes
 
     def headers(self) -> list[tuple[str, str]]:
-        """Its headers."""
         return [("content-type", "text/plain"), ("content-length", str(len(self.body)))]
 
 
@@ -32,7 +31,6 @@ class Served:
         self._core, self.has_ended = self.transaction._core, False
 
     async def begin(self) -> Refusal | None:
-        """Checks the context."""
         try:
             await self._core.join(self._io, self._context)
         except Error as error:

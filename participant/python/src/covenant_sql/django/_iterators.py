@@ -45,7 +45,6 @@ class Iterators:
         self._numbers: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
 
     def add(self, cursor: Any) -> None:
-        """Notes Django's cursor."""
         self._numbers[cursor], self.count = self.count, self.count + 1
 
     def fetch(self, since: int = 0) -> None:

@@ -67,7 +67,6 @@ class Checkout:
         return str(level).replace("_", " ").upper()
 
     def database(self) -> str:
-        """That of its URL."""
         return self._engine.url.database or ""
 
     def is_autocommit(self) -> bool:
@@ -111,7 +110,6 @@ class Checkout:
 
     @property
     def is_valid(self) -> bool:
-        """As the pool's connection."""
         return not self._is_closed and (self._own is None or bool(self._own.is_valid))
 
     def _release(self, was_reset: bool = False) -> None:

@@ -165,7 +165,6 @@ class Router(Checkout):
         return direct
 
     def grow(self) -> Branch | None:
-        """As `User.grow`."""
         return self._user.grow() if self._user else None
 
     def lend_begun(self, core: Core, branch: Branch) -> None:
@@ -287,7 +286,6 @@ class Router(Checkout):
         return not self._is_closed and self.seating.may_differ(is_held=not self._user)
 
     def sharing_for(self, branch: Branch) -> Sharing | None:
-        """As `Seating.sharing_for`."""
         return self.seating.sharing_for(branch)
 
     def carry_settings(self) -> None:
@@ -296,7 +294,6 @@ class Router(Checkout):
             self.seating.carry(self._branch.lease.pooled)
 
     def sit(self, branch: Branch, statement: object, values: object) -> Sharing | None:
-        """As `Seating.sit`."""
         return self.seating.sit(branch, None if self._is_lent else self._own, statement, values)
 
     def resume(self) -> None:
@@ -362,7 +359,6 @@ class Router(Checkout):
         return self._lease().writes - self._writes
 
     def cursor(self, *arguments: Any, **named: Any) -> Any:
-        """As the driver's."""
         if self._joins:
             return Cursor(self, arguments, named)
         return self._exposed().cursor(*arguments, **named)

@@ -72,7 +72,6 @@ class Cursor:
         return self._real
 
     def execute(self, statement: Any, *arguments: Any, **named: Any) -> Any:
-        """As the driver's."""
         if isinstance(statement, str) and (found := SAVEPOINT.fullmatch(statement)):
             statement = self._router.savepoint(found)
         elif self._router.seating.is_beginning_again and isinstance(statement, str):
@@ -124,16 +123,13 @@ class Cursor:
 
     @property
     def description(self) -> Any:
-        """As the driver's."""
         return None if self._real is None else self._real.description
 
     @property
     def rowcount(self) -> Any:
-        """As the driver's."""
         return -1 if self._real is None else self._real.rowcount
 
     def close(self) -> None:
-        """As the driver's."""
         if self._real is not None:
             self._real.close()
 

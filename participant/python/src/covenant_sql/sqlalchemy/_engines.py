@@ -72,7 +72,6 @@ class EngineSource(Source):
 
 
 def name_in(core: Any, dialect: Dialect) -> str | None:
-    """The name by which a transaction knows an engine."""
     for name, one in core.setup.sources.items():
         if isinstance(one, EngineSource) and one.engine.dialect is dialect:
             return str(name)

@@ -37,7 +37,6 @@ WROTE_ELSEWHERE = "_covenant_wrote"
 
 
 def routers_of(session: Session) -> list[Router]:
-    """The connections of the session's transaction."""
     root = session.get_transaction()
     found: set[object] = {entry[0]._dbapi_connection for entry in list(root._connections.values())} if root else set()
     return [one for one in found if isinstance(one, Router)]

@@ -39,7 +39,6 @@ def known_part(session: Session) -> Part | None:
 
 
 def part_of(session: Session) -> Part:
-    """The session's part."""
     part: Part = known_part(session) or vars(session).setdefault(_PART, Part(session))
     return part
 
