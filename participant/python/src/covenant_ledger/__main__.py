@@ -19,6 +19,7 @@ from covenant_participant import Participant, StoreError
 from covenant_participant.admin import AdminService
 from covenant_participant.credentials import FILES, Credentials
 from covenant_participant.gate import Gate
+from covenant_participant.sqlite import _StoreInUse
 
 from .ledger import MAX_AMOUNT, Ledger, Problem
 from .service import LedgerService
@@ -140,7 +141,7 @@ def main() -> None:
     try:
         run(args)
     except (StoreError, Problem, ValueError) as error:
-        sys.exit(_say(error, 6 if "in use" in str(error) else 2))
+        sys.exit(_say(error, 6 if isinstance(error, _StoreInUse) else 2))
     except RuntimeError as error:
         sys.exit(_say(error, 6 if "bind" in str(error) else 70))
 

@@ -69,6 +69,10 @@ class StoreError(Exception):
     """The database cannot be used; the message says why and what to do."""
 
 
+class _StoreInUse(StoreError):
+    """Another process or connection holds the database."""
+
+
 class _Locked(Busy, sqlite3.OperationalError):
     """SQLITE_BUSY at the beginning of a transaction."""
 
@@ -176,7 +180,8 @@ class SqliteResource(Resource):
             for directory in (self.path.parent, self.path.parent.parent):
                 _sync_directory(directory)
         except sqlite3.DatabaseError as error:
-            raise StoreError(f"cannot open {self.path}: {error}") from error
+            kind = _StoreInUse if isinstance(error, _Locked) else StoreError
+            raise kind(f"cannot open {self.path}: {error}") from error
         return recovered
 
     def _settle(self) -> None:
@@ -190,7 +195,7 @@ class SqliteResource(Resource):
             if not busy:
                 return
             log.warning("waiting for a transaction of another connection on %s", self.path)
-        raise StoreError(f"{self.path} is in use: another connection has a transaction open; end that one first")
+        raise _StoreInUse(f"{self.path} is in use: another connection has a transaction open; end that one first")
 
     def prepare(self, branch: Branch) -> Vote:
         """Stores the branch and its holds for a YES. READ_ONLY and `No` leave nothing behind (P2, P4 to P6)."""
@@ -387,7 +392,7 @@ def _lock(path: Path) -> int:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         os.close(lock)
-        raise StoreError(f"{path} is in use by another process; stop that one first") from None
+        raise _StoreInUse(f"{path} is in use by another process; stop that one first") from None
     return lock
 
 

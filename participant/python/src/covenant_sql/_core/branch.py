@@ -42,6 +42,11 @@ class Claim(NamedTuple):
     lock_timeout: float
 
 
+class Announcement(NamedTuple):
+    is_for_agent: bool = False
+    has_timeouts: bool = False
+
+
 class Branch(BranchErrors):
     """One database transaction on one borrowed connection.
 
@@ -82,7 +87,7 @@ class Branch(BranchErrors):
         """The thread or task of each call that is running."""
         self._unfinished: set[object] = set()
         self._half_batches: dict[Scope, Error] = {}
-        self._announced = False, False
+        self._announced = Announcement()
         """What `announce` last applied. Another announcement is due while this differs from `_wanted()`."""
         self._is_announcing = self._is_alone = self.is_reserved = False
 
@@ -185,8 +190,8 @@ class Branch(BranchErrors):
     def saw_rollback(self) -> None:
         """Learns of a rollback to a savepoint, which may undo the announcement."""
 
-    def _wanted(self) -> tuple[bool, bool]:
-        return self.state.is_coordinated, min(self.state.until, self.state.lock_timeout) < math.inf
+    def _wanted(self) -> Announcement:
+        return Announcement(self.state.is_coordinated, min(self.state.until, self.state.lock_timeout) < math.inf)
 
     def needs_announcement(self) -> bool:
         """Whether `announce` is due, and can run now."""
@@ -211,7 +216,7 @@ class Branch(BranchErrors):
     def is_hidden_at_work(self) -> bool:
         """Whether another thread or task runs a statement that the agent cannot see, and that no timeout ends."""
         with self.state.lock:
-            return not self._announced[0] and any(user not in (None, worker()) for user in self._users.values())
+            return not self._announced.is_for_agent and any(user not in (None, worker()) for user in self._users.values())
 
     def reserve(self) -> bool:
         """Makes the application's statements wait for `catch_up_reserved`, unless one is running or nothing is due."""

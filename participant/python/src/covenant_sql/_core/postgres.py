@@ -11,7 +11,7 @@ from typing import Any
 from .._drivers import Commit, PostgresDriver, Status, as_text, filled
 from ..errors import Aborted, Conflict, Error, Misuse, SetupError, Unknown
 from .attestations import Attestations
-from .branch import Branch, Claim, key_in_use
+from .branch import Announcement, Branch, Claim, key_in_use
 from .formats import label_of
 from .inquiry import TICKET
 from .notifications import ADVICE
@@ -197,7 +197,7 @@ class PostgresBranch(Branch):
     def saw_rollback(self) -> None:
         self._has_open_flag &= not self._is_open_flag_late
         if self._has_late_timeouts:
-            self._announced = False, False
+            self._announced = Announcement()
 
     def _is_undone(self) -> bool:
         return self._name_before is not None and self.driver.parameter("application_name") == self._name_before
@@ -263,7 +263,7 @@ class PostgresBranch(Branch):
                 await self.notifications.trace()
             for text in self._early:
                 await self.driver.run(text)
-        self._has_open_flag, self._announced = False, (False, False)
+        self._has_open_flag, self._announced = False, Announcement()
         return found
 
     async def write_settings(self, server: Server, settings: Settings, is_local: bool = True) -> None:

@@ -133,18 +133,12 @@ def _effect_of(are_local: Iterable[object]) -> Effect:
 
 
 _known_scan = lru_cache(512)(_scan)
-
-
-def _calls(text: str) -> bool:
-    return bool(_ANY_CALL.search(text))
-
-
-_known_calls = lru_cache(512)(_calls)
+_known_calls = lru_cache(512)(_ANY_CALL.search)
 
 
 def could_set(text: str) -> bool:
     """Whether a statement without an `Effect` runs code or assigns a variable, which only a reading could rule out."""
-    return (_known_calls if len(text) <= _MAX_CACHED_CHARACTERS else _calls)(text)
+    return bool((_known_calls if len(text) <= _MAX_CACHED_CHARACTERS else _ANY_CALL.search)(text))
 
 
 def is_variable(name: str) -> bool:

@@ -18,7 +18,7 @@ from .state import State, log
 from .timing import Timing
 from .urls import connector
 
-_WAIT_S = 3600.0
+MAX_WAIT_S = 3600.0
 """A wait without a deadline is made of waits of this length."""
 
 
@@ -96,7 +96,7 @@ class Source:
             job, until = in_thread(lambda: block(self.lend(timeout))), time.monotonic() + timeout
             try:
                 while not job.done() and time.monotonic() < until:
-                    await io.wait([job], min(_WAIT_S, until - time.monotonic()))
+                    await io.wait([job], min(MAX_WAIT_S, until - time.monotonic()))
                 got = job.result(0)
             except BaseException:
                 job.add_done_callback(_give_back_late)

@@ -23,11 +23,10 @@ from covenant_participant import process
 from ..errors import Error
 from . import branch as _branch
 from .branch import Branch
+from .sources import MAX_WAIT_S
 
 CLEAN_UP_S = 5.0
 """How long a rollback may take. The agent's sweep rolls back what is left."""
-MAX_WAIT_S = 3600.0
-"""A wait without a deadline is made of waits of this length."""
 SCAN_PERIOD_S = 0.2
 """How often overdue steps are looked for. That is cheaper than a timer for each step, which would wake a thread."""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 from weakref import WeakSet
 
 from sqlalchemy.engine import Dialect, Engine
@@ -79,6 +79,14 @@ class _Written(Holder):
         return GIVEN[self.router.dialect].timing
 
 
+class _Savepoint(NamedTuple):
+    sent_name: str
+    core: Core
+    scope: Scope
+    writes_of_others: int
+    written: set[Scope]
+
+
 def is_elsewhere(core: Core) -> bool:
     """Whether the calling code has said that it works outside a transaction, or in another one."""
     return bool((entry := enclosing()) and entry.state is not core.state and (entry.is_open() or not entry.state))
@@ -95,7 +103,7 @@ class Router(Checkout):
         self._written: set[Scope] = set()
         """Where it has changed a branch since its last `commit()`."""
         self._writes = 0
-        self._savepoints: dict[str, tuple[str, Core, Scope, int, set[Scope]]] = {}
+        self._savepoints: dict[str, _Savepoint] = {}
         self._notes: dict[str, dict[Any, Any]] = {}
         """Its `info` and `record_info`, if it could get no connection for them."""
         self._joins = bool(user or self._given.manager)
@@ -346,7 +354,9 @@ class Router(Checkout):
             self._written = written if is_undoing else self._written
         elif verb == "SAVEPOINT" and self.route(found[0])[1] and self._core and self._is_in_block():
             core, ours = self._core, self._lease().name_savepoint()
-            self._savepoints[name] = ours, core, core.state.innermost, self._writes_of_others(), set(self._written)
+            self._savepoints[name] = _Savepoint(
+                ours, core, core.state.innermost, self._writes_of_others(), set(self._written)
+            )
         else:
             return found[0]
         return f"{verb} {ours}"
