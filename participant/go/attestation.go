@@ -19,7 +19,7 @@ import (
 // docs/reference/sql-branches.md explains the statements.
 const (
 	roleHeader = "covenant-attest-role"
-	// refusalPause is how long a database is not asked again after it has refused the marks.
+	// refusalPause is how long a database is not asked again after it has refused to show the agent's low-water marks.
 	refusalPause = time.Minute
 
 	// pgServer names the server and the database, if the agent may finish the branch and warnings arrive.

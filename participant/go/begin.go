@@ -23,7 +23,7 @@ type innerTx struct {
 	isReadOnly bool
 	turn       turn
 
-	// These belong to the holder of the branch's turn.
+	// These belong to the holder of connLock.
 	hasStatements, hasWritten, coversOthers bool
 	// changesBefore is the transaction's count of changes at the begin.
 	changesBefore int64
@@ -60,7 +60,7 @@ func (o origin) begin(ctx context.Context, in *scope, isolation string, isReadOn
 	if err := cmp.Or(b.requireIsolation(s.ctx, isolation), b.savepoint(s.ctx, inner.savepoint)); err != nil {
 		return nil, t.fail(b.stepFailed(err))
 	}
-	b.sharing.mark(inner.savepoint, o.seat)
+	b.sharing.noteSavepoint(inner.savepoint, o.seat)
 	b.noteStatement(o.inner, false)
 	b.inners = append(b.inners, inner)
 	t.mu.Lock()

@@ -44,10 +44,10 @@ type branch struct {
 	transaction *transaction
 	name        string
 	pool        Pool
-	// turn is held by whoever uses the connection: a statement until its rows are closed, or the clean-up.
-	turn chan struct{}
+	// connLock is held by whoever uses the connection: a statement until its rows are closed, or the clean-up.
+	connLock chan struct{}
 
-	// These belong to the holder of turn, and to the commit once the transaction is sealed.
+	// These belong to the holder of connLock, and to the commit once the transaction is sealed.
 	number   string
 	identity string
 	// attestation may spare the agent its look at the prepared branch.
@@ -175,13 +175,13 @@ func (b *branch) savepoint(ctx context.Context, name string) *Error {
 		return err
 	}
 	b.hasSavepoints = true
-	b.sharing.mark(name, nil)
+	b.sharing.noteSavepoint(name, nil)
 	b.noteEarly("SAVEPOINT " + name)
 	return b.session.savepoint(ctx, name)
 }
 
 func (b *branch) endSavepoint(ctx context.Context, name string, undo bool) *Error {
-	defer delete(b.sharing.marks, name)
+	defer delete(b.sharing.savepoints, name)
 	b.sharing.early = nil
 	if err := b.session.endSavepoint(ctx, name, undo); err != nil || !undo {
 		return err
@@ -193,14 +193,14 @@ func (b *branch) endSavepoint(ctx context.Context, name string, undo bool) *Erro
 // giveBack rolls back what is open and not prepared, and returns or closes the connection.
 func (b *branch) giveBack(ctx context.Context) {
 	if b.session != nil {
-		b.lease.giveBack(ctx, !b.isBroken && b.session.restore(ctx) == nil && !b.isSpoiled())
+		b.lease.giveBack(ctx, !b.isBroken && b.session.restore(ctx) == nil && !b.mayKeepSettings())
 		b.lease, b.session = lease{}, nil
 	}
 }
 
-// end keeps the turn for good. The transaction's context has ended, so a statement that holds it is about to leave.
+// end keeps connLock for good. The transaction's context has ended, so a statement that holds it is about to leave.
 func (b *branch) end(ctx context.Context, undo bool) {
-	b.turn <- struct{}{}
+	b.connLock <- struct{}{}
 	t := b.transaction
 	if b.isReader && t.hasCommitted {
 		if err := b.session.commitAlone(ctx); err != nil {

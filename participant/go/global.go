@@ -30,7 +30,7 @@ type told int
 
 const (
 	toldNothing told = iota
-	toldMark
+	toldOpenFlag
 	toldTimeouts
 	toldGlobal
 )
@@ -41,7 +41,7 @@ func (b *branch) due() told {
 	} else if t.timeout > 0 || t.lockTimeout > 0 {
 		return toldTimeouts
 	} else if b.isExposed {
-		return toldMark
+		return toldOpenFlag
 	}
 	return toldNothing
 }
@@ -178,8 +178,8 @@ func (b *branch) letStatementEnd() {
 		return
 	}
 	select {
-	case b.turn <- struct{}{}:
-		<-b.turn
+	case b.connLock <- struct{}{}:
+		<-b.connLock
 	case <-b.transaction.ctx.Done():
 	case <-time.After(busyWait):
 	}
@@ -194,8 +194,8 @@ func (b *branch) announceIfFree() *Error {
 		return err
 	}
 	select {
-	case b.turn <- struct{}{}:
-		defer func() { <-b.turn }()
+	case b.connLock <- struct{}{}:
+		defer func() { <-b.connLock }()
 		if err := b.announce(t.ctx); err != nil {
 			return t.fail(b.stepFailed(err))
 		}
@@ -237,7 +237,7 @@ func (t *transaction) meetCoordinator(open []*branch) *Error {
 // unreadable stands for a statement in PostgreSQL whose real text the library does not know.
 const unreadable = "?"
 
-// expect requires the turn. It learns the next statement, which may be empty.
+// expect requires connLock. It learns the next statement, which may be empty.
 func (b *branch) expect(next string) {
 	b.isUnread = next == unreadable
 	b.isExposed = b.isExposed || b.isUnread
@@ -246,7 +246,7 @@ func (b *branch) expect(next string) {
 	}
 }
 
-// announce requires the turn. It does nothing unless the branch has yet to tell its database something.
+// announce requires connLock. It does nothing unless the branch has yet to tell its database something.
 func (b *branch) announce(ctx context.Context) *Error {
 	due := b.due()
 	if b.session == nil || b.isBroken || b.told == due {

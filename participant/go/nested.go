@@ -156,7 +156,7 @@ func (s *scope) abortAfterFailedStatement() (reason *Error) {
 // A failure fails the whole transaction, because nobody knows which work it would commit.
 func (t *transaction) onEachBranch(step func(*branch) *Error) *Error {
 	for _, b := range t.branches {
-		if err := b.awaitTurn(t.ctx); err != nil {
+		if err := b.lockConn(t.ctx); err != nil {
 			return t.fail(b.stepFailed(err))
 		}
 		err := t.goesOn()
@@ -165,7 +165,7 @@ func (t *transaction) onEachBranch(step func(*branch) *Error) *Error {
 				err = t.fail(b.stepFailed(err))
 			}
 		}
-		if <-b.turn; err != nil {
+		if <-b.connLock; err != nil {
 			return err
 		}
 	}

@@ -209,7 +209,7 @@ func (r *pgxRows) read(call func() error) error {
 func (r *pgxRows) Scan(targets ...any) error {
 	return r.read(func() error {
 		if len(targets) == 1 {
-			// A RowScanner gets the real rows, and with them the connection. The mark follows when they are closed.
+			// A RowScanner gets the real rows, and with them the connection. The open flag follows when they are closed.
 			if _, ok := targets[0].(pgx.RowScanner); ok {
 				r.statement.branch.isExposed = true
 			}

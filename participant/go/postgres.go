@@ -10,7 +10,7 @@ import (
 
 // docs/reference/sql-branches.md explains these statements.
 const (
-	// pgProve gives a branch with the mark its name, which the function then checks.
+	// pgProve gives a branch with the open flag its name, which the function then checks.
 	pgProve = `covenant_agent.prove(CASE WHEN current_setting('covenant.branch', true) = 'open'
 THEN set_config('covenant.branch', $1, true) ELSE $1 END, $2, `
 	pgProveAlways = "SELECT " + pgProve + "'always')"
@@ -46,10 +46,10 @@ ON CONFLICT DO NOTHING RETURNING ` + pgAfterClaim
 // A postgresSession runs a branch in PostgreSQL, where a failed statement fails the whole transaction.
 type postgresSession struct {
 	*branch
-	// mark is the value of covenant.branch, once that is set. The server drops it if the application ends the transaction.
-	mark string
-	// isMarkLate says that a savepoint is older than the mark.
-	isMarkLate bool
+	// openFlag is the value of covenant.branch, once that is set. The server drops it if the application ends the transaction.
+	openFlag string
+	// isOpenFlagLate says that a savepoint is older than the open flag.
+	isOpenFlagLate bool
 	// prepares says that the application's statements are prepared on this connection, so that the library's can be too.
 	prepares bool
 	// claimed and claimFailure are the answer to the claim that was sent with BEGIN.
@@ -160,37 +160,37 @@ func (p *postgresSession) endSavepoint(ctx context.Context, name string, undo bo
 	return p.explainOwn(err)
 }
 
-// afterRollback has the next announcement repeat a mark that a rollback to a savepoint may have undone.
+// afterRollback has the next announcement repeat an open flag that a rollback to a savepoint may have undone.
 func (p *postgresSession) afterRollback() {
-	if p.isMarkLate {
-		p.mark, p.told = "", toldNothing
+	if p.isOpenFlagLate {
+		p.openFlag, p.told = "", toldNothing
 	}
 }
 
-// lackingMark is for a branch that has only set savepoints, and so was never announced.
-func (p *postgresSession) lackingMark() []pgStatement {
-	if p.takeMark() {
-		return []pgStatement{pgSQL(pgSetMark)}
+// missingOpenFlag is for a branch that has only set savepoints, and so was never announced.
+func (p *postgresSession) missingOpenFlag() []pgStatement {
+	if p.takeOpenFlag() {
+		return []pgStatement{pgSQL(pgSetOpenFlag)}
 	}
 	return nil
 }
 
 // checkAsUnprepared learns whether the branch has written. It may then commit without a proof.
 func (p *postgresSession) checkAsUnprepared(ctx context.Context) *Error {
-	answer, err := p.ask(ctx, append(p.lackingMark(), pgSQL(pgHasWritten, p.identity))...)
+	answer, err := p.ask(ctx, append(p.missingOpenFlag(), pgSQL(pgHasWritten, p.identity))...)
 	p.ticket, p.hasWritten = answer, answer != ""
 	return p.explainOwn(err)
 }
 
 // prepare proves first, because after a failed statement PREPARE TRANSACTION rolls back without an error.
 func (p *postgresSession) prepare(ctx context.Context, always bool) *Error {
-	first, id := p.lackingMark(), p.id().String()
+	first, id := p.missingOpenFlag(), p.id().String()
 	if always && p.prepares {
 		return p.prepareAfter(ctx, append(first, pgSQL(pgInsertProof, id, p.identity, strconv.FormatInt(p.transaction.deadline, 10)))...)
 	} else if always {
 		return p.prepareAfter(ctx, append(first, pgSQL(pgProveAlways, id, p.identity))...)
 	}
-	p.mark = id
+	p.openFlag = id
 	switch holdings, err := p.ask(ctx, append(first, pgSQL(pgProveIfWritten, id, p.identity))...); {
 	case err != nil:
 		return p.explainOwn(err)
@@ -240,7 +240,7 @@ func (p *postgresSession) commitAlone(ctx context.Context) *Error {
 	}
 	// With other drivers than pgx, this also finds a failed transaction, whose COMMIT would roll back without an error.
 	if p.isExposed {
-		if err := p.checkMark(ctx); err != nil {
+		if err := p.checkOpenFlag(ctx); err != nil {
 			return err
 		}
 	}
@@ -276,8 +276,8 @@ func (p *postgresSession) admit(ctx context.Context, query string) *Error {
 		return err
 	}
 	if p.isExposed && resetsAll(query) && p.failure() == nil {
-		// The mark that follows this statement would hide an earlier end.
-		return p.checkMark(ctx)
+		// The open flag that follows this statement would hide an earlier end.
+		return p.checkOpenFlag(ctx)
 	}
 	return nil
 }
@@ -305,18 +305,18 @@ func (p *postgresSession) saw(query string, failed error) *Error {
 	case err == nil && status == pgIdle:
 		// The next statement would otherwise commit at once.
 		return p.endedByApplication().from(failed)
-	case isUnchecked && p.mark == "":
-		// A failed transaction could take no mark, and this statement has left it in an unknown way.
+	case isUnchecked && p.openFlag == "":
+		// A failed transaction could take no open flag, and this statement has left it in an unknown way.
 		return p.endedByApplication()
-	case isUnchecked && p.isMarkLate:
-		// A later rollback to a savepoint would repeat the mark, and hide an end.
-		if err := p.checkMark(p.transaction.ctx); err != nil {
+	case isUnchecked && p.isOpenFlagLate:
+		// A later rollback to a savepoint would repeat the open flag, and hide an end.
+		if err := p.checkOpenFlag(p.transaction.ctx); err != nil {
 			return err
 		}
 	}
-	if p.mark != "" && !p.isUnread && resetsAll(query) {
-		p.mark, p.told = "", toldNothing
-	} else if p.isMarkLate && mentions(query, "rollback") {
+	if p.openFlag != "" && !p.isUnread && resetsAll(query) {
+		p.openFlag, p.told = "", toldNothing
+	} else if p.isOpenFlagLate && mentions(query, "rollback") {
 		p.afterRollback()
 	}
 	return nil

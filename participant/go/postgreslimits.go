@@ -10,11 +10,11 @@ import (
 	"time"
 )
 
-// This file gives a session of PostgreSQL its mark, its label and its timeouts.
+// This file gives a session of PostgreSQL its open flag, its label and its timeouts.
 
 const (
-	pgSetMark    = "SET LOCAL covenant.branch = 'open'"
-	pgSelectMark = "set_config('covenant.branch', 'open', true)"
+	pgSetOpenFlag    = "SET LOCAL covenant.branch = 'open'"
+	pgSelectOpenFlag = "set_config('covenant.branch', 'open', true)"
 )
 
 // A pgTimeout is a setting, and the most that the transaction allows for it.
@@ -58,19 +58,19 @@ func pgDuration(shown string) time.Duration {
 	return time.Duration(count) * units[shown[len(digits):]]
 }
 
-// takeMark reports whether the caller must send the mark. A second one would hide an end of the transaction since the first.
-func (p *postgresSession) takeMark() bool {
-	if p.mark != "" {
+// takeOpenFlag reports whether the caller must send the open flag. A second one would hide an end of the transaction since the first.
+func (p *postgresSession) takeOpenFlag() bool {
+	if p.openFlag != "" {
 		return false
 	}
-	p.mark, p.isMarkLate = "open", p.hasSavepoints
+	p.openFlag, p.isOpenFlagLate = "open", p.hasSavepoints
 	return true
 }
 
-// checkMark finds an end of the transaction that neither a text nor the server's status has shown.
-func (p *postgresSession) checkMark(ctx context.Context) *Error {
-	mark, err := p.ask(ctx, pgSQL("SELECT current_setting('covenant.branch', true)"))
-	if err == nil && mark != p.mark {
+// checkOpenFlag finds an end of the transaction that neither a text nor the server's status has shown.
+func (p *postgresSession) checkOpenFlag(ctx context.Context) *Error {
+	flag, err := p.ask(ctx, pgSQL("SELECT current_setting('covenant.branch', true)"))
+	if err == nil && flag != p.openFlag {
 		return p.endedByApplication()
 	}
 	return p.explainOwn(err)
@@ -88,8 +88,8 @@ func (p *postgresSession) apply(ctx context.Context, l limits, first ...pgStatem
 		_, err := p.run(ctx, append(first, p.selecting(l))...)
 		return p.explainOwn(err)
 	}
-	if (l != limits{} || p.isExposed) && p.takeMark() {
-		first = append(first, pgSQL(pgSetMark))
+	if (l != limits{} || p.isExposed) && p.takeOpenFlag() {
+		first = append(first, pgSQL(pgSetOpenFlag))
 	}
 	if l.isAnnounced {
 		first = append(first, pgSQL("SET LOCAL application_name = '"+p.transaction.label()+"'"))
@@ -99,8 +99,8 @@ func (p *postgresSession) apply(ctx context.Context, l limits, first ...pgStatem
 
 func (p *postgresSession) selecting(l limits) pgStatement {
 	var settings pgSettings
-	if p.takeMark() {
-		settings.parts = append(settings.parts, pgSelectMark)
+	if p.takeOpenFlag() {
+		settings.parts = append(settings.parts, pgSelectOpenFlag)
 	}
 	if l.isAnnounced {
 		settings.parts = append(settings.parts, "set_config('application_name', "+settings.parameter(p.transaction.label())+", true)")
@@ -114,8 +114,8 @@ func (p *postgresSession) selecting(l limits) pgStatement {
 // beforeClaim saves the lock timeout and lowers it, because the wait for a key has one even if the transaction has none.
 func (p *postgresSession) beforeClaim(wait time.Duration) pgStatement {
 	var settings pgSettings
-	if p.takeMark() {
-		settings.parts = append(settings.parts, pgSelectMark)
+	if p.takeOpenFlag() {
+		settings.parts = append(settings.parts, pgSelectOpenFlag)
 	}
 	settings.lower(pgTimeout{"lock_timeout", wait}, "set_config('covenant.lock_timeout', current_setting('lock_timeout'), true)")
 	return settings.statement()

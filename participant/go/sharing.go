@@ -11,7 +11,8 @@ import (
 // maxCheckouts is how many contexts a branch remembers the settings for.
 const maxCheckouts = 16
 
-// A seat stands for the connection that the application would hold: that of a Conn, of a Tx, or of one statement.
+// A seat is one connection or Tx of the application that shares a branch's session with the others. A statement on a pool is a
+// seat of its own.
 type seat struct {
 	// taken is the context with which the pool would have been asked for it.
 	taken context.Context
@@ -35,7 +36,7 @@ type checkout struct {
 	settings settings
 }
 
-// sharing keeps the settings of seats apart on the one connection of a branch. It belongs to the holder of the turn.
+// sharing keeps the settings of seats apart on the one connection of a branch. It belongs to the holder of connLock.
 // docs/internals/tenants.md has the algorithm, which all libraries follow.
 type sharing struct {
 	first context.Context
@@ -46,11 +47,11 @@ type sharing struct {
 	pending *change
 	// local has the last local change of each setting, for the warning about one that a statement lacks.
 	local map[string]*change
-	// marks have the number of changes at each savepoint.
-	marks     map[string]mark
-	count     int
-	checkouts []checkout
-	checks    deferredChecks
+	// savepoints has each open savepoint by its name.
+	savepoints map[string]savepoint
+	count      int
+	checkouts  []checkout
+	checks     deferredChecks
 	// outsideTx is the turn of the statements that are in no Tx.
 	outsideTx *turn
 	// early has all statements so far. It is nil after one that beginAgain could not repeat.
@@ -59,7 +60,7 @@ type sharing struct {
 	isStale, hasWritten, hasLock bool
 }
 
-type mark struct {
+type savepoint struct {
 	seat    *seat
 	count   int
 	hasBase bool
@@ -159,7 +160,7 @@ func (b *branch) wanted(own *seat, hooked settings) settings {
 	reaches := func(c *change, taken context.Context) bool {
 		return c.seat.isLeft.Load() && (c.kind != setsLastingly || b.pool.hookKeys.areAlike(c.seat.taken, taken))
 	}
-	for len(s.marks) == 0 && len(s.changes) > 0 && reaches(s.changes[0], s.first) {
+	for len(s.savepoints) == 0 && len(s.changes) > 0 && reaches(s.changes[0], s.first) {
 		maps.Copy(s.left, s.changes[0].values)
 		s.changes = s.changes[1:]
 	}
@@ -325,7 +326,7 @@ func (b *branch) beginAgain(ctx context.Context) *Error {
 	if _, err := p.run(ctx, append([]pgStatement{pgSQL("ROLLBACK AND CHAIN")}, b.sharing.early...)...); err != nil {
 		return p.explainOwn(err)
 	}
-	p.mark, b.told = "", toldNothing
+	p.openFlag, b.told = "", toldNothing
 	return b.announce(ctx)
 }
 
@@ -336,25 +337,25 @@ func (b *branch) followSavepoint(own *seat, text string) {
 	}
 	text = strings.ToLower(strings.ReplaceAll(text, `"`, ""))
 	if found := savepointForm.FindStringSubmatch(text); found != nil {
-		b.sharing.mark(found[1]+found[2], own)
+		b.sharing.noteSavepoint(found[1]+found[2], own)
 	} else if found := rollbackToForm.FindStringSubmatch(text); found != nil {
 		b.undone(found[1] + found[2])
 	}
 }
 
-// mark takes no seat for the savepoint of a child, whose abort undoes the changes of all.
-func (s *sharing) mark(savepoint string, own *seat) {
-	if s.marks == nil {
-		s.marks = map[string]mark{}
+// noteSavepoint takes no seat for the savepoint of a child, whose abort undoes the changes of all.
+func (s *sharing) noteSavepoint(name string, own *seat) {
+	if s.savepoints == nil {
+		s.savepoints = map[string]savepoint{}
 	}
-	s.marks[savepoint] = mark{own, s.count, s.base != nil}
+	s.savepoints[name] = savepoint{own, s.count, s.base != nil}
 }
 
 // undone follows a rollback to a savepoint. That of MySQL undoes none.
-func (b *branch) undone(savepoint string) {
+func (b *branch) undone(name string) {
 	s := &b.sharing
 	if s.isStale = s.isStale || !b.pool.isMySQL && s.base != nil; s.isStale {
-		at, isKnown := s.marks[savepoint]
+		at, isKnown := s.savepoints[name]
 		if isKnown && !at.hasBase {
 			s.base = nil
 		}
@@ -369,11 +370,13 @@ func (b *branch) undone(savepoint string) {
 // endInner ends the local settings of an outermost Tx.
 func (s *sharing) endInner(i *innerTx) {
 	s.changes = slices.DeleteFunc(s.changes, func(c *change) bool { return c.inner == i })
-	maps.DeleteFunc(s.marks, func(name string, at mark) bool { return name == i.savepoint || i.parent == nil && at.seat == i.seat })
+	maps.DeleteFunc(s.savepoints, func(name string, at savepoint) bool {
+		return name == i.savepoint || i.parent == nil && at.seat == i.seat
+	})
 }
 
-// isSpoiled reports whether the connection may keep settings that the application will not reset on it.
-func (b *branch) isSpoiled() bool {
+// mayKeepSettings reports whether the connection may keep settings that the application will not reset on it.
+func (b *branch) mayKeepSettings() bool {
 	isHeld := func(c *change) bool { return c != nil && c.kind == setsLastingly && !c.seat.isLeft.Load() }
 	s := &b.sharing
 	return b.pool.isMySQL && s.hasWritten || isHeld(s.pending) || slices.ContainsFunc(s.changes, isHeld)

@@ -98,7 +98,7 @@ func openPgx(t *testing.T, url string) *pgxpool.Pool {
 type shop struct {
 	*Covenant
 	t *testing.T
-	// direct are the pools themselves. Tests look at the databases through them, and so notice a spoiled connection.
+	// direct are the pools themselves. Tests look at the databases through them, and so notice a connection that has kept a setting.
 	direct map[string]*sql.DB
 }
 

@@ -28,7 +28,7 @@ func endingIn(text string, hasEscapes bool) string {
 	return ""
 }
 
-// commonCommands need not be complete, because any other only costs a mark.
+// commonCommands need not be complete, because any other only costs an open flag.
 var commonCommands = strings.Fields(`SELECT INSERT UPDATE DELETE MERGE WITH SAVEPOINT RELEASE ROLLBACK SET RESET SHOW LOCK CALL DO
 	VALUES TABLE COPY CREATE ALTER DROP TRUNCATE COMMENT GRANT REVOKE REFRESH ANALYZE EXPLAIN NOTIFY LISTEN DECLARE FETCH MOVE CLOSE`)
 
@@ -37,7 +37,7 @@ func isHardToRead(text string) bool {
 	return !slices.Contains(commonCommands, firstWord(text)) || !strings.ContainsAny(text, " \t\n") || strings.Contains(text, ";") && mentions(text, "atomic")
 }
 
-// resetsAll reports whether a text for PostgreSQL has the statement RESET ALL, which removes the mark.
+// resetsAll reports whether a text for PostgreSQL has the statement RESET ALL, which removes the open flag.
 func resetsAll(text string) bool {
 	if mentions(text, "reset") {
 		for words := range statementsIn(text, false) {

@@ -19,7 +19,7 @@ const openRowsWait = 2 * time.Second
 
 var errPanicked = errors.New("it panicked")
 
-// A statement holds the turn on a branch's connection, from its start until its rows are closed.
+// A statement holds connLock on a branch's connection, from its start until its rows are closed.
 type statement struct {
 	scope  *scope
 	branch *branch
@@ -79,7 +79,7 @@ type use struct {
 	taken context.Context
 }
 
-// statement waits for the turn on a database's branch, which is opened at its first use.
+// statement waits for connLock on a database's branch, which is opened at its first use.
 func (s *scope) statement(ctx context.Context, database string, u use) (*statement, *Error) {
 	t, one := s.transaction, &statement{scope: s}
 	var unsent *Error
@@ -99,7 +99,7 @@ func (s *scope) statement(ctx context.Context, database string, u use) (*stateme
 		at := slices.IndexFunc(t.branches, func(b *branch) bool { return b.name == database })
 		if at < 0 {
 			at = len(t.branches)
-			t.branches = append(t.branches, &branch{transaction: t, name: database, pool: t.covenant.pools[database], turn: make(chan struct{}, 1)})
+			t.branches = append(t.branches, &branch{transaction: t, name: database, pool: t.covenant.pools[database], connLock: make(chan struct{}, 1)})
 		}
 		one.branch, isAmongSeveral = t.branches[at], len(t.branches) > 1
 		t.running++
@@ -114,12 +114,12 @@ func (s *scope) statement(ctx context.Context, database string, u use) (*stateme
 		cancel()
 		t.leave()
 	}
-	hasTurn := false
+	isLocked := false
 	getReady := func() *Error {
-		if err := one.branch.awaitTurn(ctx); err != nil {
+		if err := one.branch.lockConn(ctx); err != nil {
 			return t.fail(one.branch.stepFailed(err))
 		}
-		hasTurn = true
+		isLocked = true
 		return one.makeReady(u)
 	}
 	var err *Error
@@ -131,7 +131,7 @@ func (s *scope) statement(ctx context.Context, database string, u use) (*stateme
 	switch {
 	case err == nil:
 		return one, nil
-	case hasTurn:
+	case isLocked:
 		one.leave()
 	default:
 		one.cancel()
@@ -159,9 +159,9 @@ func (s *statement) makeReady(u use) *Error {
 	return nil
 }
 
-func (b *branch) awaitTurn(ctx context.Context) *Error {
+func (b *branch) lockConn(ctx context.Context) *Error {
 	select {
-	case b.turn <- struct{}{}:
+	case b.connLock <- struct{}{}:
 		return nil
 	default:
 	}
@@ -169,7 +169,7 @@ func (b *branch) awaitTurn(ctx context.Context) *Error {
 	defer look.Stop()
 	for {
 		select {
-		case b.turn <- struct{}{}:
+		case b.connLock <- struct{}{}:
 			return nil
 		case <-ctx.Done():
 			return swallowed(b.name, ctx.Err())
@@ -195,7 +195,7 @@ func (b *branch) idleFor() time.Duration {
 
 func (s *statement) leave() {
 	s.cancel()
-	<-s.branch.turn
+	<-s.branch.connLock
 }
 
 // run calls the driver, unless the statement has ended. The statement ends if the call fails, panics, or says that it is done.

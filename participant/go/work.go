@@ -117,19 +117,19 @@ func (w *work) branches(whole stamp, own []*branch, treeText string) (map[string
 
 // attachKey appends the key to its database's list. A tree gives way if the lists have no room for both.
 func attachKey(operations map[string][]byte, database, key string) {
-	mark, end := []byte(" tree:"), " key:"+base64.RawURLEncoding.EncodeToString([]byte(key))
-	lists, size := maps.Clone(operations), len(mark)+len(end)
+	treeWord, end := []byte(" tree:"), " key:"+base64.RawURLEncoding.EncodeToString([]byte(key))
+	lists, size := maps.Clone(operations), len(treeWord)+len(end)
 	maps.DeleteFunc(lists, func(_ string, operation []byte) bool { return !bytes.HasPrefix(operation, []byte(listPrefix)) })
 	for _, list := range lists {
 		size += len(list)
 	}
 	for name, list := range lists {
 		if size > maxListsBytes {
-			list, _, _ = bytes.Cut(list, mark)
+			list, _, _ = bytes.Cut(list, treeWord)
 		}
 		if name == database {
-			if !bytes.Contains(list, mark) {
-				list = slices.Concat(list, mark)
+			if !bytes.Contains(list, treeWord) {
+				list = slices.Concat(list, treeWord)
 			}
 			list = slices.Concat(list, []byte(end))
 		}

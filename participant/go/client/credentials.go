@@ -155,7 +155,7 @@ func readText(path string) (string, error) {
 	if len(text) > maxFileBytes {
 		return "", fmt.Errorf("%s is larger than %d bytes", path, maxFileBytes)
 	}
-	// Editors add the mark, and `cat` joins files that lack a last line break.
+	// Editors add a BOM, and `cat` joins files that lack a last line break.
 	text = bytes.ReplaceAll(text, []byte("\ufeff"), nil)
 	return strings.ReplaceAll(string(text), "----------BEGIN", "-----\n-----BEGIN"), err
 }
