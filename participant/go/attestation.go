@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// This file reads what an agent's look would find, in the round trip that prepares a branch. Without that the agent looks.
-// docs/reference/sql-branches.md explains the statements.
+// An attestation is a digest of what the agent would query before it votes on a prepared branch. This file reads those values in
+// the round trip that prepares the branch, which saves the agent that query. docs/reference/sql-branches.md has the details.
 const (
 	roleHeader = "covenant-attest-role"
 	// refusalPause is how long a database is not asked again after it has refused to show the agent's low-water marks.
@@ -27,12 +27,12 @@ const (
 CASE WHEN current_setting('server_version_num')::int4 < 160000 THEN 'MEMBER' ELSE 'SET' END)
 AND current_setting('client_min_messages') <> 'error'
 THEN concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), current_database()) END`
-	// pgMarks follows the prepare, so that a missing right does not fail the branch.
+	// pgMarks reads the agent's low-water marks. It follows the prepare, so that a missing right does not fail the branch.
 	pgMarks = `SELECT concat_ws(' ', incarnation, bits, log_position, low_counter, low_seq)
 FROM covenant_agent.mark WHERE tag = $1 AND log = $2`
 )
 
-// roleIn is empty unless the header has an OID, because the role becomes a part of a statement.
+// roleIn returns the agent's role from the header. Only an OID is accepted, because the role becomes a part of a statement.
 func roleIn(header metadata.MD) string {
 	for _, text := range header.Get(roleHeader) {
 		if oid, err := strconv.ParseUint(text, 10, 32); err == nil {
@@ -42,7 +42,7 @@ func roleIn(header metadata.MD) string {
 	return ""
 }
 
-// asker gives the answer about a database, and whether its agent wants an attestation that the application may read.
+// asker returns the cached entry of a database, and whether its agent wants attestations and they are not paused.
 func (d *directory) asker(database string) (entry, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -66,7 +66,7 @@ func writeAttestation(askedMs int64, role, row string) string {
 	return fmt.Sprintf("attest:%d.%x", askedMs, digest[:6])
 }
 
-// attachAttestations puts each one before its list's wish for an early answer, if the lists have room for all.
+// attachAttestations puts each branch's attestation before the word "early" in its list, if the lists have room for all.
 func attachAttestations(operations map[string][]byte, own []*branch) {
 	lists, size := map[string][]byte{}, 0
 	for _, b := range own {
@@ -85,7 +85,8 @@ func attachAttestations(operations map[string][]byte, own []*branch) {
 	}
 }
 
-// prepareAttested returns errNotPgx before it sends anything, because other drivers would need further round trips.
+// prepareAttested prepares the branch and reads its attestation in one round trip. With another driver than pgx, which would need
+// more round trips, it sends nothing and returns errNotPgx.
 func (p *postgresSession) prepareAttested(ctx context.Context, asker entry, first []pgStatement, prepare pgStatement) error {
 	t := p.transaction
 	statements := append(slices.Clip(first), pgSQL(pgServer, asker.role), prepare, pgSQL(pgMarks, tagOf(p.name), t.log))
@@ -114,7 +115,7 @@ func (p *postgresSession) prepareAttested(ctx context.Context, asker entry, firs
 			t.covenant.pauseAttestations(p.name)
 			return nil
 		case err != nil && !p.isServerError(err):
-			// pgx does the same when it gives up, because a prepare that waits would outlive its connection.
+			// A prepare that is waiting would outlive its connection, so it is cancelled, as pgx does with its own statements.
 			go cancelStatement(conn.PgConn())
 		case err == nil && isPrepared && !hasWarned:
 			if server, marks := values[len(first)], values[len(values)-1]; server != "" && marks != "" {
@@ -125,7 +126,7 @@ func (p *postgresSession) prepareAttested(ctx context.Context, asker entry, firs
 	})
 }
 
-// enqueue is like send, but leaves the messages to exchange, because the results of pgx do not show notices.
+// enqueue is like send, but only queues the messages. The caller must use exchange, because pgx's results hide notices.
 func (p *postgresSession) enqueue(ctx context.Context, conn *pgx.Conn, statements []pgStatement) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -135,7 +136,7 @@ func (p *postgresSession) enqueue(ctx context.Context, conn *pgx.Conn, statement
 		frontend.SendQuery(&pgproto3.Query{String: asText(statements...)})
 		return nil
 	}
-	// Nothing is queued yet, because pgx would send it with a statement that it prepares.
+	// All statements are prepared before any message is queued, because pgx's Prepare would flush the queue.
 	binds := make([]pgproto3.Bind, len(statements))
 	for i, s := range statements {
 		if len(s.values) > 0 {

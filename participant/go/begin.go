@@ -10,12 +10,12 @@ import (
 
 // An innerTx stands for a transaction that the application or its ORM began inside one of ours. It is a savepoint in one branch.
 //
-// Goroutines may have several open at once. A savepoint covers all that follows it on the connection, so one that has been
-// followed by other work can still commit, but its rollback fails its scope. So does the rollback of one beside which the
-// application has changed another database or added an event, because that would stay as half of the work.
+// Goroutines may have several open at once, but a savepoint covers all that follows it on the connection. So an innerTx that was
+// followed by other work can commit, but its rollback fails its scope. A rollback also fails the scope if the application has
+// meanwhile changed another database or added an event, because that half of the work would stay.
 type innerTx struct {
 	scope *scope
-	// parent is set if it began on another one, as pgx allows.
+	// parent is the innerTx on which this one began, as pgx allows, or nil.
 	parent     *innerTx
 	seat       *seat
 	database   string
@@ -23,9 +23,9 @@ type innerTx struct {
 	isReadOnly bool
 	turn       turn
 
-	// These belong to the holder of connLock.
+	// The branch's connLock guards the rest. coversOthers says that a statement outside this Tx has followed its savepoint.
 	hasStatements, hasWritten, coversOthers bool
-	// changesBefore is the transaction's count of changes at the begin.
+	// changesBefore is the value of transaction.changes when this Tx began.
 	changesBefore int64
 }
 
@@ -40,7 +40,7 @@ var isolationLevels = map[sql.IsolationLevel]string{
 // byStrictness has the names of isolationLevels, the weakest first.
 var byStrictness = []string{"READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"}
 
-// begin takes an isolation level in upper case, or "" for any.
+// begin sets the savepoint of a new innerTx. The isolation level is in upper case, or "" for any.
 func (o origin) begin(ctx context.Context, in *scope, isolation string, isReadOnly bool) (*innerTx, error) {
 	t := in.transaction
 	if isolation != "" && !slices.Contains(byStrictness, isolation) {
@@ -80,7 +80,7 @@ func (b *branch) requireIsolation(ctx context.Context, wanted string) *Error {
 	return err
 }
 
-// noteStatement follows a statement of the application, which ran on one of the open innerTx or on none.
+// noteStatement tells every open innerTx of a statement of the application. on is nil if the statement ran on none of them.
 func (b *branch) noteStatement(on *innerTx, mayWrite bool) {
 	if on == nil && mayWrite {
 		b.transaction.changes.Add(1)
@@ -95,7 +95,8 @@ func (b *branch) noteStatement(on *innerTx, mayWrite bool) {
 	}
 }
 
-// scopeFor needs no help from the context, because the application has named this transaction.
+// scopeFor returns the scope of a statement on this Tx: the one that its context names, else the deeper child that its goroutine
+// runs, else the one in which the Tx began. It refuses a context from another transaction or from [Outside].
 func (i *innerTx) scopeFor(ctx context.Context, named *scope) (*scope, *Error) {
 	t := i.scope.transaction
 	if isOutside(ctx) || named != nil && named.transaction != t {
@@ -130,10 +131,10 @@ func (i *innerTx) commit() error {
 	return nil
 }
 
-// rollBack has no error, because the work is undone either now or with the whole transaction.
-// GORM would also put such an error in place of the one that caused the rollback.
+// rollBack returns no error, because the work is undone either now or with the whole transaction. GORM would also put such an
+// error in place of the one that caused the rollback.
 func (i *innerTx) rollBack() {
-	_ = i.end(true) // The transaction remembers it.
+	_ = i.end(true) // end has recorded the failure.
 }
 
 func (i *innerTx) end(undo bool) *Error {
@@ -168,7 +169,7 @@ func (i *innerTx) end(undo bool) *Error {
 	case !undo && i.hasWritten && i.parent == nil:
 		t.changes.Add(1)
 	case undo && (i.hasStatements && i.coversOthers || i.hasWritten && t.changes.Load() != i.changesBefore):
-		// A conflict says more, because Run repeats it.
+		// A conflict is kept as the cause, because Run repeats the block after a conflict.
 		if failed == nil || !failed.isConflict() {
 			failed = newError(ErrAborted, "INTERLEAVED", "a Tx in %s was rolled back, which cannot undo the work that ran beside it; return the error, or put all of that work into Nested", b.name)
 		}

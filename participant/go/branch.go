@@ -13,9 +13,9 @@ const maxOpenTries = 3
 // A session runs the library's statements for one kind of database, on a branch's connection.
 type session interface {
 	open(ctx context.Context, l limits) *Error
-	// announce applies the limits to an open branch. It is not done if the branch can run no statement at present.
+	// announce applies the limits to an open branch. If isDone is false, nothing was sent and the caller must try again later.
 	announce(ctx context.Context, l limits) (isDone bool, err *Error)
-	// claim inserts the key, or returns the id of the transaction that used it. It follows open, which may have sent it already.
+	// claim inserts the key, or returns the id of the transaction that used it. In PostgreSQL, open has sent the insert already.
 	claim(ctx context.Context, key string) (earlier string, err *Error)
 	// isolation is the level that the session gives its transactions, as byStrictness spells it.
 	isolation(ctx context.Context) (string, *Error)
@@ -24,8 +24,10 @@ type session interface {
 	savepoint(ctx context.Context, name string) *Error
 	// endSavepoint releases a savepoint. With undo it first rolls back to it, which also undoes a failure.
 	endSavepoint(ctx context.Context, name string, undo bool) *Error
-	// prepare may find that the branch only read, unless always is set. In a root it then sets isReader, and leaves it open.
+	// prepare prepares the branch with its proof, a row by which the agent can later tell that the branch has committed. Unless
+	// always is set, a branch that only read may stay unprepared. In a root it then stays open, with isReader set.
 	prepare(ctx context.Context, always bool) *Error
+	// commitAlone commits in one phase, without the coordinator.
 	commitAlone(ctx context.Context) *Error
 	// restore rolls back what is open, and restores the settings. If it fails, the connection must be closed.
 	restore(ctx context.Context) error
@@ -34,7 +36,8 @@ type session interface {
 
 	// admit refuses an application's statement that the transaction cannot cover, if the server would not.
 	admit(ctx context.Context, query string) *Error
-	// saw learns from the end of an application's statement. failed is nil or the server's error. The result fails the transaction.
+	// saw follows each statement of the application. failed is nil or the server's error. An error from saw fails the
+	// transaction.
 	saw(query string, failed error) *Error
 	isServerError(err error) bool
 }
@@ -44,15 +47,16 @@ type branch struct {
 	transaction *transaction
 	name        string
 	pool        Pool
-	// connLock is held by whoever uses the connection: a statement until its rows are closed, or the clean-up.
+	// connLock has one element while somebody uses the connection: a statement until its rows are closed, or the clean-up.
 	connLock chan struct{}
 
 	// These belong to the holder of connLock, and to the commit once the transaction is sealed.
-	number   string
+	number string
+	// identity is the coordinator's id of the database, which the connection's database must match. identify sets it.
 	identity string
-	// attestation may spare the agent its look at the prepared branch.
+	// attestation is empty, or lets the agent vote without querying the prepared branch.
 	attestation string
-	// ticket lets another connection ask about the commit of the only writer.
+	// ticket names the transaction in PostgreSQL, so that another connection can ask whether its one-phase commit took effect.
 	ticket  string
 	lease   lease
 	session session
@@ -60,22 +64,23 @@ type branch struct {
 	level                   string
 	hasWritten, isReader    bool
 	mayBePrepared, isBroken bool
-	// isCounted says that it is among the transaction's writers.
+	// isCounted says that transaction.writers includes this branch.
 	isCounted bool
-	// hasWork says that more than savepoints has run or is about to, and hasQuery that one of these statements takes the snapshot.
+	// hasWork says that more than savepoints has run or is about to, and hasQuery that one such statement takes the snapshot.
 	hasWork, hasQuery bool
-	// isExposed says that the application could end the transaction unseen.
+	// isExposed says that the application could end PostgreSQL's transaction in a way that no statement's text shows.
 	isExposed bool
-	// isUnread says that the library cannot read the current statement, and isCached that pgx may prepare it.
+	// isUnread says that the library does not know the current statement's real text, and isCached that pgx may prepare it.
 	isUnread, isCached bool
 	told               told
-	// isAnnouncedLate says that a savepoint is older than the announcement.
+	// isAnnouncedLate says that a savepoint is older than the announcement, so that a rollback to it may undo the announcement.
 	hasSavepoints, isAnnouncedLate bool
-	inners                         []*innerTx
-	innerCount                     int
-	sharing                        sharing
+	// inners are the open innerTx, oldest first. innerCount numbers their savepoints, and never falls.
+	inners     []*innerTx
+	innerCount int
+	sharing    sharing
 
-	// lastError is guarded by the transaction's mu.
+	// lastError is the driver's error of the application's last failed statement. The transaction's mu guards it.
 	lastError error
 
 	// mu is held during each call of the driver for the application, because any goroutine may close open rows.
@@ -105,7 +110,7 @@ func (b *branch) borrow(ctx context.Context) (err error) {
 	return nil
 }
 
-// identify asks for the identity of a global transaction's database, which the proof must match.
+// identify sets the identity of the branch's database once the transaction is global. It may ask the coordinator.
 func (b *branch) identify(ctx context.Context) *Error {
 	t := b.transaction
 	if b.identity != "" || t.isTest || !t.isGlobal.Load() {
@@ -150,8 +155,8 @@ func (b *branch) open(ctx context.Context, children int, u use) *Error {
 	}
 }
 
-// countIfWriter notes a branch that has written. It fails if no commit could list them all.
-// MySQL does not say whether a branch has written, so the caller says whether it counts there.
+// countIfWriter counts a branch that has written, and fails if the writers are more than a commit can list. MySQL does not say
+// whether a branch has written, so there inMySQL decides.
 func (b *branch) countIfWriter(inMySQL bool) *Error {
 	t := b.transaction
 	if b.isCounted || t.isTest || !b.hasWritten && (!b.pool.isMySQL || !inMySQL) {
@@ -198,7 +203,8 @@ func (b *branch) giveBack(ctx context.Context) {
 	}
 }
 
-// end keeps connLock for good. The transaction's context has ended, so a statement that holds it is about to leave.
+// end gives the connection back, and with undo also rolls back a prepared branch. It never releases connLock. The transaction's
+// context has ended, so a statement that holds the lock is about to release it.
 func (b *branch) end(ctx context.Context, undo bool) {
 	b.connLock <- struct{}{}
 	t := b.transaction
@@ -224,7 +230,7 @@ func (b *branch) end(ctx context.Context, undo bool) {
 	}
 }
 
-// endAll ends branches at once. A driver that ignores its context does not hold up the application.
+// endAll ends branches concurrently. It returns when ctx ends, even if a driver ignores its context.
 func endAll(ctx context.Context, branches []*branch, undo bool) {
 	done := make(chan struct{}, len(branches))
 	for _, b := range branches {

@@ -11,7 +11,7 @@ import (
 	"covenant.example/covenant.git/participant/go/internal/testmode"
 )
 
-// A call is one request to another service. Only its first end counts.
+// A call is one request to another service. Only the first accept or drop of it has an effect.
 type call struct {
 	scope         *scope
 	child, target string
@@ -63,7 +63,7 @@ func (c *call) accept(headers []string) *Error {
 	return t.failure
 }
 
-// drop leaves the service's work out. The transaction can go on and call again, unless there is a failure.
+// drop leaves the service's work out. With a nil failure, the transaction can go on and call again.
 func (c *call) drop(headers []string, failure *Error) {
 	t := c.scope.transaction
 	t.mu.Lock()
@@ -85,9 +85,10 @@ func (c *call) end() (isFirst bool) {
 	return isFirst
 }
 
+// releaseReceipt has the branches of a receipt rolled back. The receipt may be nil.
 func (t *transaction) releaseReceipt(receipt *covenantv1.Receipt) {
 	dropped := newWork()
-	_ = dropped.addReceipt(receipt, t.stamp) // It adds the branches before anything can fail.
+	_ = dropped.addReceipt(receipt, t.stamp) // addReceipt adds the branches before anything can fail.
 	t.release(dropped)
 }
 
@@ -128,7 +129,8 @@ func isCallersFault(err *Error) bool {
 	return err.Code == "BAD_CONTEXT" || err.Code == "OTHER_LOG" || err.Code == "DEADLINE_EXCEEDED"
 }
 
-// receipt prepares a called service's part. Set isHandedOver before the receipt can leave.
+// receipt prepares a called service's part, and returns the header that lists its work. The caller must set isHandedOver before
+// that header can be sent.
 func (t *transaction) receipt() (string, *Error) {
 	if err := t.seal(); err != nil {
 		return "", err
@@ -148,7 +150,7 @@ func (t *transaction) receipt() (string, *Error) {
 	}
 	header, err := writeReceipt(receipt)
 	if err != nil {
-		// A tree never fails a receipt.
+		// The tree is only for operators, so it is left out if the receipt is too large with it.
 		receipt.Tree = nil
 		header, err = writeReceipt(receipt)
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// grace is how long a step of the commit may go on after an interruption. Cutting it off would leave its effect unknown.
+	// grace is how long a step of the commit may go on after an interruption, so that its effect does not stay unknown.
 	grace = 2 * time.Second
 	// cleanUpTimeout is how long a rollback may take. The agent's sweep rolls back what is left.
 	cleanUpTimeout = 5 * time.Second
@@ -53,7 +53,7 @@ func (t *transaction) close() *Error {
 	})
 }
 
-// graced returns a context that ends a moment after the transaction's own.
+// graced returns a context that outlasts the transaction's own by grace.
 func (t *transaction) graced() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.ctx))
 	stop := context.AfterFunc(t.ctx, func() { time.AfterFunc(grace, cancel) })
@@ -104,7 +104,8 @@ func (t *transaction) commit(ctx context.Context) *Error {
 	return t.execute(ctx, operations)
 }
 
-// onlyWriter returns the branch that can commit alone, because any others have become readers. Only PostgreSQL can tell that.
+// onlyWriter returns the branch that can commit in one phase, or nil. That is the only branch, or the only one that has written.
+// Only PostgreSQL can tell that a branch has not written.
 func (t *transaction) onlyWriter(ctx context.Context) (*branch, *Error) {
 	if len(t.branches) == 1 {
 		return t.branches[0], nil
@@ -130,7 +131,8 @@ func (t *transaction) onlyWriter(ctx context.Context) (*branch, *Error) {
 	return writers()[0], t.interruption(nil)
 }
 
-// hasOnlyEvents says that one of the transaction's own branches must be prepared even if it only read, because Execute needs one.
+// hasOnlyEvents reports whether there are events, but no operation and no branch of another service. Execute needs a participant,
+// so one of the transaction's own branches must then be prepared even if it only read.
 func (t *transaction) hasOnlyEvents() bool {
 	return len(t.root.work.events) > 0 && len(t.root.work.operations) == 0 && len(t.root.work.numbers) == 0
 }
@@ -142,8 +144,8 @@ func (t *transaction) lacksABranch() *Error {
 	return nil
 }
 
-// prepare prepares all branches at once, and gives the operation for each participant. Only readers keep their connections.
-// The first list ends with treeText, if there is room for it.
+// prepare prepares all branches concurrently, and returns the operation for each participant. Only readers keep their
+// connections. The first list of branches ends with treeText, if there is room for it.
 func (t *transaction) prepare(treeText string) (map[string][]byte, *Error) {
 	if err := t.lacksABranch(); err != nil {
 		return nil, err
@@ -174,7 +176,7 @@ func (t *transaction) prepare(treeText string) (map[string][]byte, *Error) {
 		}
 	}
 	steps.Wait()
-	// A partial effect matters most. A cancelled statement may mean a deadlock.
+	// The most serious failure is reported. A cancelled statement precedes other aborts, because it may mean a deadlock.
 	for _, matters := range []func(error) bool{isOfKind(errPartial), isOfKind(ErrMisuse), isOfKind(ErrSetup), isCancelled, isOfKind(ErrAborted)} {
 		for i, failure := range failures {
 			if failure != nil && matters(failure) {
@@ -253,7 +255,7 @@ func (t *transaction) notRun(ctx context.Context, err error) *Error {
 	return nil
 }
 
-// judge is nil after a commit, and then notes what is pending.
+// judge returns the error for the coordinator's answer. After a commit it returns nil, and sets pending.
 func (t *transaction) judge(view *covenantv1.Transaction) *Error {
 	verdict := client.Verdict(view)
 	switch {
@@ -274,7 +276,8 @@ func (t *transaction) unknown(why error) *Error {
 	return newError(ErrUnknown, "UNKNOWN", "the transaction may have committed, or may still commit (%v); `covenant tx get %s` tells the outcome, once it is decided", why, t.id)
 }
 
-// confirm ends a run whose outcome was unknown, after a later run found the key used by it. The coordinator may know more.
+// confirm returns the result of a run whose outcome was unknown, after a later run found the key used by that run. It asks the
+// coordinator too, which may know that a branch is pending or was decided manually.
 func (t *transaction) confirm(ctx context.Context) (Result, error) {
 	t.pending = slices.Clone(t.sent)
 	if len(t.sent) == 0 {
@@ -285,7 +288,7 @@ func (t *transaction) confirm(ctx context.Context) (Result, error) {
 	view, _ := t.covenant.client.Get(ctx, t.id, time.Time{}) // Without an answer, the key is the proof.
 	switch verdict := t.judge(view); {
 	case verdict == nil || verdict.Kind == ErrUnknown:
-		// The key has been read there, although the agent may not have read the proof yet.
+		// The key is visible in its database, so that database is not pending, even if its agent has not reported the commit yet.
 		if t.pending = slices.DeleteFunc(t.pending, func(name string) bool { return name == t.covenant.keysIn }); len(t.pending) == 0 {
 			t.pending = nil
 		}
@@ -297,8 +300,8 @@ func (t *transaction) confirm(ctx context.Context) (Result, error) {
 	}
 }
 
-// remainingDoubt is for a run whose outcome was unknown, after a later run claimed its key and failed. It is nil if
-// nothing was sent, or its own log has aborted it.
+// remainingDoubt is for a run whose outcome was unknown, after a later run claimed its key and failed. It returns ErrUnknown,
+// unless the run sent no Execute or the coordinator says that it was aborted.
 func (t *transaction) remainingDoubt(ctx context.Context) *Error {
 	if len(t.sent) == 0 {
 		return nil
@@ -312,7 +315,7 @@ func (t *transaction) remainingDoubt(ctx context.Context) *Error {
 	return t.unknown(errors.New("a later run found the key free and failed, but the key's database may have lost this commit")).of(t.id)
 }
 
-// cleanUp returns every connection, and rolls back unless the transaction was handed over. No cancellation reaches it.
+// cleanUp returns every connection, and rolls back unless isHandedOver is set. It ignores the end of the application's context.
 func (t *transaction) cleanUp() {
 	t.mu.Lock()
 	t.hasEnded = true

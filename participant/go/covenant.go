@@ -32,7 +32,7 @@ const (
 	releaseTimeout = time.Second
 	// abandonTimeout is how long AbandonTransaction is tried. It outlasts a takeover from a frozen owner.
 	abandonTimeout = 10 * time.Second
-	// maxReleases is the most such calls that are waited for. Further ones are left to the sweep.
+	// maxReleases limits the requests that inBackground waits for. Beyond it, the agents' sweeps must roll the branches back.
 	maxReleases = 256
 )
 
@@ -75,16 +75,18 @@ type Covenant struct {
 	pools     map[string]Pool
 	names     []string
 	keysIn    string
-	// labels is zero if they are off only by default.
-	labels      Labels
+	// labels is zero if the application made no choice and all pools are strict. Labels are then off.
+	labels Labels
+	// sharingRule is zero if the application made no choice, which means SettingsSeparate with a warning.
 	sharingRule Settings
 	callTimeout time.Duration
 	log         *slog.Logger
-	releases    chan struct{}
-	closing     sync.Once
-	// warnings has the subjects that were warned of, because once is enough.
+	// releases has one element for each request that inBackground is waiting for.
+	releases chan struct{}
+	closing  sync.Once
+	// warnings has the subjects that were warned of. Each is logged only once.
 	warnings sync.Map
-	// openBlocks counts the blocks and handlers that run in its transactions.
+	// openBlocks counts the blocks and handlers that are running in a transaction of this Covenant.
 	openBlocks atomic.Int64
 
 	mu      sync.Mutex
@@ -172,7 +174,7 @@ func (c *Covenant) anyDatabase() string {
 	return cmp.Or(c.directory.known(), c.keysIn, c.names[0])
 }
 
-// release asks the agents, in the background, to roll back the branches of other services. The result can wait for the answers.
+// release asks the agents, in the background, to roll back other services' branches. The caller may wait for the answers.
 func (t *transaction) release(dropped *work) *sync.WaitGroup {
 	c, calls := t.covenant, &sync.WaitGroup{}
 	if len(dropped.numbers) == 0 {
@@ -191,7 +193,8 @@ func (t *transaction) release(dropped *work) *sync.WaitGroup {
 	return calls
 }
 
-// inBackground sends a request that only saves time, so it is left out if too many are under way.
+// inBackground sends a request that only frees locks earlier, so it is left out if too many are under way. The request may take
+// up to limit, but calls waits for it for at most releaseTimeout.
 func (c *Covenant) inBackground(calls *sync.WaitGroup, id string, limit time.Duration, send func(context.Context) error) {
 	select {
 	case c.releases <- struct{}{}:

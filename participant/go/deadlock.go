@@ -18,7 +18,7 @@ const (
 	deadlockTimeout = time.Second
 )
 
-// victimPause is the pause before a repetition. They count from 1.
+// victimPause is the pause before a victim runs again. The first repetition is 1.
 func victimPause(repetition int) time.Duration {
 	return rand.N(min(time.Duration(repetition)*victimPauseStep, maxVictimPause))
 }
@@ -60,7 +60,8 @@ func (t *transaction) deadlockBehind(failed error) *Error {
 	return conflict.from(failed)
 }
 
-// suspectCalls follows a block that failed. If a call had failed, the cancelled statement may have been the other service's.
+// suspectCalls is called after a block has failed. If a call to a service had failed, a deadlock may have cancelled that
+// service's statement, so the coordinator is asked whether this transaction is a victim.
 func (t *transaction) suspectCalls() {
 	t.mu.Lock()
 	isSuspect := t.hasFailedCall && !t.isTest && weight(t.failure) < weightOfDeadlock
@@ -69,6 +70,6 @@ func (t *transaction) suspectCalls() {
 		return
 	}
 	if deadlock, _ := t.askForDeadlock(t.ctx); deadlock != nil {
-		_ = t.fail(victimOf(deadlock)) // explain finds it.
+		_ = t.fail(victimOf(deadlock)) // explain reads the failure from the transaction.
 	}
 }

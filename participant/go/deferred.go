@@ -27,19 +27,22 @@ AND tgrelid = ANY (ARRAY(SELECT relation FROM pg_locks WHERE pid = pg_backend_pi
 	pgKeptNotes = "SELECT concat('0', current_setting('covenant.notes', true))"
 )
 
-// A turn is one transaction of one seat.
+// A turn is one transaction as the application sees it: a Tx, or consecutive statements outside every Tx with the same settings.
 type turn struct {
-	// own is how its settings differ from the base. It is nil unless the turn has caused a trigger.
+	// own is how the turn's settings differ from sharing.base. It is nil unless the turn has caused a trigger.
 	own settings
 }
 
 // lastWrite stands for a turn that has the settings of the block's last write.
 var lastWrite = new(turn)
 
+// A cause says that a turn has changed rows for which a deferred trigger will run.
 type cause struct {
 	trigger string
 	turn    *turn
-	note    int
+	// note is the number of the call of noteCauses that found those rows.
+	note int
+	// canName says that the role may use the trigger's schema, which SET CONSTRAINTS needs.
 	canName bool
 }
 
@@ -48,21 +51,24 @@ type changedRows struct {
 	CanName bool
 }
 
-// deferredChecks are the deferred triggers of one branch.
+// deferredChecks tracks which turns have caused the deferred triggers of one branch. A note is one call of noteCauses.
 type deferredChecks struct {
-	// turn is the last one that has written or changed a setting, and firstWriter the first that has written since the last note.
+	// turn is the last to have written or changed a setting, and firstWriter the first to have written since the last note.
 	turn, firstWriter *turn
 	// isStale says that a rollback has followed the last note.
-	isStale     bool
-	canTell     string
+	isStale bool
+	// canTell is "true" if the server can tell which triggers have got rows, and empty until it was asked.
+	canTell string
+	// changedRows has the server's counts at the last note, by trigger.
 	changedRows map[string]changedRows
 	notes       int
 	causes      []cause
-	// ofWriter has what the library has overwritten since the last write.
+	// ofWriter has the values that the last write ran with, for the settings that the library has overwritten since.
 	ofWriter settings
 }
 
-// ran follows the change of the settings for a statement. Any query may write, but only a write takes the turn.
+// ran records a statement of the turn t, after its settings were applied. Any query may write, but only one that looks like a
+// write replaces the current turn.
 func (d *deferredChecks) ran(t *turn, isWrite bool) {
 	if isWrite || d.turn == nil {
 		d.turn = t
@@ -79,7 +85,8 @@ func (d *deferredChecks) isGone(c cause) bool {
 	return !isWritten
 }
 
-// catchUp comes before a statement. The server's counts keep the rows that a rollback has undone.
+// catchUp drops the causes that a rollback to a savepoint has undone. It takes a new note, because the server's counts still
+// include the undone rows.
 func (b *branch) catchUp(ctx context.Context) *Error {
 	d := &b.sharing.checks
 	if !d.isStale {
@@ -100,7 +107,7 @@ func (b *branch) catchUp(ctx context.Context) *Error {
 	return failure
 }
 
-// beforeChange comes before the settings change for a turn.
+// beforeChange must be called before the settings change for the turn next. It notes the triggers caused under the old settings.
 func (b *branch) beforeChange(ctx context.Context, next *turn) (err *Error) {
 	d := &b.sharing.checks
 	switch {
@@ -115,6 +122,8 @@ func (b *branch) beforeChange(ctx context.Context, next *turn) (err *Error) {
 	return err
 }
 
+// noteCauses records t and others as causes of each trigger whose count has changed since the last note. With a nil t it only
+// updates the counts.
 func (b *branch) noteCauses(ctx context.Context, t *turn, others ...*turn) *Error {
 	s, d := &b.sharing, &b.sharing.checks
 	var err error
@@ -147,7 +156,8 @@ func (b *branch) noteCauses(ctx context.Context, t *turn, others ...*turn) *Erro
 	return nil
 }
 
-// wanted adds the settings on which the turns of a trigger disagree to mixed.
+// wanted returns the settings that a trigger should run with, and adds to mixed those on which its turns disagree. Such a setting
+// gets the only value that differs from common. If there are several, and for the role, it gets the value in last.
 func (d *deferredChecks) wanted(trigger string, common, last, mixed settings) settings {
 	var every []settings
 	for _, c := range d.causes {
@@ -174,7 +184,8 @@ func (d *deferredChecks) wanted(trigger string, common, last, mixed settings) se
 	return wanted
 }
 
-// beforeCommit runs the triggers that need other settings than the commit can have, and gives it those of the rest.
+// beforeCommit runs the deferred triggers that need other settings than the commit will have. It then sets those that the
+// remaining triggers need.
 func (b *branch) beforeCommit(ctx context.Context) *Error {
 	s, d := &b.sharing, &b.sharing.checks
 	if len(d.causes)+len(d.ofWriter) == 0 || b.pool.isMySQL || !b.canAsk() {
@@ -185,7 +196,7 @@ func (b *branch) beforeCommit(ctx context.Context) *Error {
 			return err
 		}
 	}
-	// Another role may lack the rights on the agent's tables.
+	// The commit keeps the current role, because another one may lack the rights on the agent's tables.
 	role, common, mixed := settings{"role": s.actual["role"]}, b.common(), settings{}
 	last := s.actual.with(d.ofWriter).with(role)
 	var named, unnamed []string

@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	// renewalPause follows an answer, and a question that got none. It is short, because the coordinator's clock may be set.
+	// renewalPause is how long an answer stays fresh, and the pause after a question that got none. It is short, because somebody
+	// may set the coordinator's clock.
 	renewalPause = 5 * time.Second
 	// renewalLead is how long before the end of that pause a use of the answer renews it in the background.
 	renewalLead = 2 * time.Second
@@ -25,10 +26,11 @@ const (
 
 // An entry is one answer of GetDatabase.
 type entry struct {
-	log, identity     string
+	log, identity string
+	// thenMs is the coordinator's time in the answer, which arrived at the local time received.
 	thenMs            int64
 	received, renewAt time.Time
-	// role is the agent's, if it wants attestations.
+	// role is the OID of the agent's role in PostgreSQL. It is empty unless the agent wants attestations.
 	role string
 }
 
@@ -41,7 +43,7 @@ func (e entry) msAt(moment time.Time) int64 {
 	return e.thenMs + moment.Sub(e.received).Milliseconds()
 }
 
-// withoutCoordinator stands in for an answer. No agent ever sees its time.
+// withoutCoordinator stands in for an answer, with the local time. A transaction with this entry is never prepared.
 func withoutCoordinator() entry {
 	now := time.Now()
 	return entry{log: noLog, thenMs: now.UnixMilli(), received: now}
@@ -54,9 +56,9 @@ type directory struct {
 
 	mu      sync.Mutex
 	entries map[string]entry
-	// guessAgainAt is when a guess may wait again, after one has waited in vain.
+	// guessAgainAt is when guess may wait again. It is zero unless the last guess could not reach the coordinator.
 	guessAgainAt time.Time
-	// attestAgainAt has the databases that have refused to show their marks.
+	// attestAgainAt has the end of the pause for each database that has refused to show the agent's low-water marks.
 	attestAgainAt map[string]time.Time
 }
 
@@ -79,7 +81,7 @@ func (d *directory) identityOf(database string) string {
 	return d.entries[database].identity
 }
 
-// guess gives the coordinator's log and time if they are at hand, for a transaction that must go on without them too.
+// guess returns the newest cached entry, or waits up to wait for a first one. Without an answer it returns withoutCoordinator.
 func (d *directory) guess(ctx context.Context, database string, wait time.Duration) entry {
 	known := d.known()
 	if old, isKnown, isDue := d.cached(known); isKnown {
@@ -113,7 +115,7 @@ func (d *directory) guess(ctx context.Context, database string, wait time.Durati
 	return withoutCoordinator()
 }
 
-// mayGuess lets only one transaction at a time wait for a coordinator that did not answer the last one.
+// mayGuess reports whether guess may wait for the coordinator. After a guess that got no answer, only one at a time may.
 func (d *directory) mayGuess() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -126,14 +128,14 @@ func (d *directory) mayGuess() bool {
 	return true
 }
 
-// forget drops all answers, because they name one log, and whatever outdated one has probably outdated the others.
+// forget drops all answers. They name the same log, so whatever has outdated one has probably outdated the others.
 func (d *directory) forget() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	clear(d.entries)
 }
 
-// cached also reports whether it is this caller's turn to renew the answer.
+// cached returns the answer for a database. If isDue is set, this caller must renew it, and no other is told to for a while.
 func (d *directory) cached(database string) (old entry, isKnown, isDue bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -152,7 +154,7 @@ func (d *directory) lookUp(ctx context.Context, database string) (entry, *Error)
 		return d.ask(ctx, database, d.timeout)
 	}
 	if isDue && time.Now().Before(old.renewAt) {
-		// So no transaction of a busy application waits for the coordinator.
+		// The answer is still fresh, so the transaction need not wait for the new one.
 		go d.renew(database, old)
 	} else if isDue {
 		if fresh, err := d.ask(ctx, database, renewalTimeout); err == nil {
@@ -162,7 +164,7 @@ func (d *directory) lookUp(ctx context.Context, database string) (entry, *Error)
 	return old, nil
 }
 
-// renew replaces only the old answer. If that was dropped meanwhile, the same cause may have outdated the new one.
+// renew stores a new answer only if old is still cached. If forget has dropped old meanwhile, the new one may be outdated too.
 func (d *directory) renew(database string, old entry) {
 	fresh, err := d.fetch(context.Background(), database, renewalTimeout)
 	d.mu.Lock()
@@ -205,7 +207,7 @@ func (d *directory) fetch(ctx context.Context, database string, timeout time.Dur
 	}, nil
 }
 
-// lookUpIn asks again if the cached answer names another log than the transaction.
+// lookUpIn returns an answer that names the given log. It asks once more if the cached one names another, and then fails.
 func (d *directory) lookUpIn(ctx context.Context, database, log string) (entry, *Error) {
 	for range 2 {
 		if found, err := d.lookUp(ctx, database); err != nil || found.log == log {

@@ -30,7 +30,7 @@ var (
 	ErrSetup = errors.New("wrong set-up")
 )
 
-// errPartial marks a misuse after which a part may have taken effect.
+// errPartial matches, with errors.Is, a misuse after which a part of the work may have taken effect.
 var errPartial = errors.New("partial effect")
 
 // An Error says how a transaction ended, if it did not commit.
@@ -47,7 +47,7 @@ type Error struct {
 	deadlock *covenantv1.Deadlock
 	// mayBeVictim is set after a cancelled statement that the coordinator has not explained.
 	mayBeVictim bool
-	// reason is set where it differs from Code.
+	// reason is empty unless Reason must return something other than Code.
 	reason                    string
 	isPartial, isWorthANewRun bool
 }
@@ -84,13 +84,13 @@ func partial(code, format string, values ...any) *Error {
 	return e
 }
 
-// from sets the cause. It must not be of another kind, because errors.Is would then find both.
+// from sets the cause. The cause must not have another kind than e, because errors.Is would then find both.
 func (e *Error) from(cause error) *Error {
 	e.cause = cause
 	return e
 }
 
-// of returns a copy that names its transaction, because goroutines may share the original.
+// of returns a copy with the id of its transaction, unless e has an id already. It copies because goroutines may share e.
 func (e *Error) of(id string) *Error {
 	named := *e
 	if named.TransactionID == "" {

@@ -29,7 +29,7 @@ func noConnectionCode(err error) string {
 	return "DATABASE_UNREACHABLE"
 }
 
-// troubleIn is the code of such an error in any database, and empty for other errors.
+// troubleIn returns the error's code if the server is read-only, lacks a resource or has a system error. Otherwise it is empty.
 func troubleIn(err error) string {
 	if state := sqlState(err); state == "25006" || strings.HasPrefix(state, "53") || strings.HasPrefix(state, "58") {
 		return state
@@ -40,7 +40,7 @@ func troubleIn(err error) string {
 	return ""
 }
 
-// failureCode is empty if the cause is the transaction's own.
+// failureCode returns the code to report to the coordinator. It is empty if the failure says nothing about the database's health.
 func (t *transaction) failureCode(err *Error) string {
 	switch err.Code {
 	case "WRONG_DATABASE":
@@ -59,7 +59,7 @@ func (t *transaction) failureCode(err *Error) string {
 	return ""
 }
 
-// report tells the coordinator, in the background, of a failure that the database's agent may not see. An empty code is none.
+// report tells the coordinator, in the background, of a failure that the database's agent may not see. It ignores an empty code.
 func (b *branch) report(code string) {
 	c := b.transaction.covenant
 	if code == "" || b.transaction.isTest {

@@ -47,7 +47,7 @@ type xaID struct {
 	deadline             int64
 }
 
-// newNumber numbers a branch. Those of the root begin with ffffff, because every commit includes them.
+// newNumber numbers a branch. Those of the root begin with ffffff, which tells an operator that every commit includes them.
 func newNumber(isRoot bool) string {
 	if isRoot {
 		return "ffffff" + randomHex(6)

@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// guessShare divides the time that a transaction has left, and gives what it may spend on a guess.
+	// A transaction may spend at most 1/guessShare of its remaining time on directory.guess.
 	guessShare = 4
-	// busyWait is how long becoming global waits for a statement that is running. That may be the one that called us.
+	// busyWait is how long becoming global waits for a running statement, which may itself be waiting for the caller.
 	busyWait = 2 * time.Second
 )
 
@@ -25,7 +25,8 @@ type limits struct {
 	isAnnounced bool
 }
 
-// told is how much a branch has told its database.
+// told is the level of a branch's announcement, which gives its session the open flag, the timeouts and, in a global transaction,
+// the id by which the agent recognises the session.
 type told int
 
 const (
@@ -35,6 +36,7 @@ const (
 	toldGlobal
 )
 
+// due is the level of announcement that the branch needs now.
 func (b *branch) due() told {
 	if t := b.transaction; t.isGlobal.Load() {
 		return toldGlobal
@@ -57,7 +59,7 @@ func (t *transaction) limits() limits {
 	return l
 }
 
-// startClock requires mu. It comes before each use of a database or a service, and the first one counts.
+// startClock requires mu. It is called before each use of a database or a service, and only the first call has an effect.
 func (t *transaction) startClock() {
 	if t.begun.IsZero() {
 		if t.begun = time.Now(); t.timeout > 0 {
@@ -66,7 +68,7 @@ func (t *transaction) startClock() {
 	}
 }
 
-// endAt sets the deadline. It never moves one that is set to a later time.
+// endAt sets the deadline, at which the transaction's context ends. Callers never pass a later time than they did before.
 func (t *transaction) endAt(until time.Time) {
 	t.until.Store(&until)
 	timer := time.AfterFunc(time.Until(until), func() { t.cancel(context.DeadlineExceeded) })
@@ -77,7 +79,7 @@ func (t *transaction) globalTimeout() time.Duration {
 	return min(cmp.Or(t.timeout, DefaultTimeout), MaxTimeout)
 }
 
-// stampWith requires widening. The first stamp stays, because the id of an open branch may contain it.
+// stampWith requires widening. It sets the log and the times only once, because the id of an open branch may contain them.
 func (t *transaction) stampWith(found entry) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -87,7 +89,8 @@ func (t *transaction) stampWith(found entry) {
 	}
 }
 
-// stampEarly is for MySQL and MariaDB, which need the id of a branch before anybody knows whether it will be prepared.
+// stampEarly sets the stamp before the transaction is global. MySQL and MariaDB need a branch's id at its begin, when nobody
+// knows yet whether it will be prepared.
 func (t *transaction) stampEarly(ctx context.Context, database string) {
 	t.widening.Lock()
 	defer t.widening.Unlock()
@@ -112,7 +115,8 @@ func deadlineOf(ctx context.Context) *time.Time {
 	return nil
 }
 
-// becomeGlobal comes before the use of a service, an operation or an event.
+// becomeGlobal gives the transaction its stamp and deadline, and announces the open branches. It must precede the use of a
+// service, an operation or an event.
 func (s *scope) becomeGlobal() *Error {
 	open, err := s.widen()
 	for _, b := range open {
@@ -124,8 +128,8 @@ func (s *scope) becomeGlobal() *Error {
 	return err
 }
 
-// becomeGlobalWhile comes before the use of a second database. The step that opens its branch takes no lock, so it shares a
-// round trip with the announcements of the others.
+// becomeGlobalWhile is becomeGlobal for the use of a second database. step opens that branch and takes no lock there, so it runs
+// concurrently with the announcements of the others.
 func (s *scope) becomeGlobalWhile(opened *branch, step func() *Error) *Error {
 	open, err := s.widen()
 	if err != nil {
@@ -146,7 +150,8 @@ func (s *scope) becomeGlobalWhile(opened *branch, step func() *Error) *Error {
 	return err
 }
 
-// widen returns the branches that may need an announcement.
+// widen makes the transaction global, and returns the branches that may need an announcement. It returns none if the transaction
+// was global already.
 func (s *scope) widen() (open []*branch, _ *Error) {
 	t := s.transaction
 	if t.isGlobal.Load() {
@@ -172,7 +177,8 @@ func (s *scope) widen() (open []*branch, _ *Error) {
 	return open, nil
 }
 
-// letStatementEnd keeps the transaction from taking locks elsewhere while it may be in a wait that no agent can see.
+// letStatementEnd waits up to busyWait for the branch's running statement. That statement may be waiting for a lock unannounced,
+// so no agent would see a deadlock if the transaction took locks elsewhere meanwhile.
 func (b *branch) letStatementEnd() {
 	if b.idleFor() > 0 {
 		return
@@ -185,7 +191,7 @@ func (b *branch) letStatementEnd() {
 	}
 }
 
-// announceIfFree leaves a busy branch to its statement, which announces it when it ends.
+// announceIfFree announces the branch unless a statement holds its connection. That statement then does so when it ends.
 func (b *branch) announceIfFree() *Error {
 	t := b.transaction
 	t.widening.Lock()
@@ -237,7 +243,7 @@ func (t *transaction) meetCoordinator(open []*branch) *Error {
 // unreadable stands for a statement in PostgreSQL whose real text the library does not know.
 const unreadable = "?"
 
-// expect requires connLock. It learns the next statement, which may be empty.
+// expect requires connLock. It records what kind of statement comes next. next is empty for a savepoint of the library.
 func (b *branch) expect(next string) {
 	b.isUnread = next == unreadable
 	b.isExposed = b.isExposed || b.isUnread
@@ -246,7 +252,7 @@ func (b *branch) expect(next string) {
 	}
 }
 
-// announce requires connLock. It does nothing unless the branch has yet to tell its database something.
+// announce requires connLock. It brings the session to the level that is due, and sends nothing if the session is there already.
 func (b *branch) announce(ctx context.Context) *Error {
 	due := b.due()
 	if b.session == nil || b.isBroken || b.told == due {
@@ -267,7 +273,7 @@ func (b *branch) afterRollbackTo(ctx context.Context) *Error {
 	return b.announce(ctx)
 }
 
-// afterStatement follows a statement of the application that has left the connection usable.
+// afterStatement makes or repeats an announcement that is due after a statement that has left the connection usable.
 func (b *branch) afterStatement(ctx context.Context, query string) *Error {
 	if b.told == toldGlobal && !b.isAnnouncedLate {
 		return nil

@@ -27,7 +27,7 @@ const (
 	LabelsOff
 )
 
-// with checks the choice against the pools, and turns labels on if one of those needs them.
+// with checks the choice against the pools, and turns labels on if a pool is not strict.
 func (l Labels) with(pools []Pool) (Labels, *Error) {
 	switch {
 	case l < 0 || l > LabelsOff:
@@ -40,7 +40,7 @@ func (l Labels) with(pools []Pool) (Labels, *Error) {
 	return LabelsOn, nil
 }
 
-// warnOfNoLabels comes with the refusal of a statement that might have joined by a label.
+// warnOfNoLabels warns once that a refused statement might have joined a block, if labels were not off by default.
 func (c *Covenant) warnOfNoLabels(database string) {
 	if c.labels != 0 || c.openBlocks.Load() == 0 {
 		return
@@ -71,7 +71,7 @@ var (
 //go:linkname labelsOfGoroutine runtime/pprof.runtime_getProfLabel
 func labelsOfGoroutine() unsafe.Pointer
 
-// A labelContext answers every question of runtime/pprof.
+// A labelContext takes every Value from a function, so it can serve runtime/pprof without knowing that package's private key.
 type labelContext struct {
 	context.Context
 	answer func(key any) any
@@ -95,7 +95,7 @@ func currentLabels() context.Context {
 	return labelContext{context.Background(), func(any) any { return labels }}
 }
 
-// blockFrame is on the stack of a goroutine for as long as it runs a block.
+// blockFrame is the return address that is on a goroutine's stack for as long as it runs a block.
 var blockFrame = sync.OnceValue(func() uintptr {
 	var frame [1]uintptr
 	callBlock(func() { runtime.Callers(2, frame[:]) })
@@ -118,8 +118,8 @@ func isRunningABlock() bool {
 	return false
 }
 
-// enter runs the application's code in a scope. The context outlives it, so that a late use gets an error that says so.
-// Without a scope, it runs the handler of a request that should have had a transaction.
+// enter runs the application's code with a context that names the scope. The context keeps naming it afterwards, so that a late
+// use gets an error. s is nil for the handler of a request that lacks the header covenant-context.
 func (c *Covenant) enter(ctx context.Context, s *scope, block func(context.Context) error) (err error) {
 	if s == nil && ctx.Value(scopeKey{}) != nil {
 		// The application has called its own handler, with a context that says where the work belongs.

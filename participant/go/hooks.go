@@ -23,11 +23,11 @@ AND NOT EXISTS (SELECT FROM pg_settings WHERE source = 'session' AND name !~ '^(
 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = 'covenant_identity') AND COALESCE(`
 )
 
-// hookKeys are the keys whose values a pool has asked for while it handed out a connection.
+// hookKeys are the context keys whose values a pool has asked for while it handed out a connection.
 type hookKeys struct {
 	mu   sync.Mutex
 	keys []any
-	// further counts the connections that may be open beyond the limit of a pool of database/sql.
+	// further counts the extra connections that makeRoom allows now, and limit is the pool's own limit meanwhile.
 	further, limit int
 	// haveChosen says that the hooks were seen to give two contexts different settings.
 	haveChosen atomic.Bool
@@ -41,7 +41,7 @@ type poolContext struct {
 }
 
 func (c poolContext) Value(key any) any {
-	// The package context finds the parent's cancellation in this way.
+	// The package context finds a parent's cancellation through Value, and that must come from Context.
 	if own, ok := c.Context.Value(key).(context.Context); ok {
 		return own
 	}
@@ -59,7 +59,7 @@ func (h *hookKeys) all() []any {
 	return h.keys
 }
 
-// frozen keeps the values that the hooks have read, because the context of a framework such as gin can change.
+// frozen returns ctx with its current values of those keys fixed, because the context of a framework such as gin can change.
 func (h *hookKeys) frozen(ctx context.Context) context.Context {
 	for _, key := range h.all() {
 		ctx = context.WithValue(ctx, key, ctx.Value(key))
@@ -114,8 +114,8 @@ func (h *hookKeys) makeRoom(pool *sql.DB) func() {
 	}
 }
 
-// hooksSetNothing is for a server that refuses a further connection. The hooks must have had a value for each key that they
-// read, and must have set nothing with it on the branch's connection.
+// hooksSetNothing is the fallback when settingsFor fails. It reports whether the hooks can be assumed to set nothing for taken:
+// the branch's own context had a value for each key that taken has, and its connection shows no changed setting.
 func (b *branch) hooksSetNothing(ctx context.Context, taken context.Context) bool {
 	keys, first := b.pool.hookKeys, b.sharing.first
 	isNew := func(key any) bool {
@@ -134,9 +134,9 @@ func (b *branch) hooksSetNothing(ctx context.Context, taken context.Context) boo
 	return err == nil && isPlain == "true"
 }
 
-// settingsFor reads the connection that the pool gives for a context.
+// settingsFor borrows a further connection with the context values, and returns the settings that the pool's hooks gave it.
 func (p Pool) settingsFor(ctx, values context.Context) (settings, error) {
-	// Blocks like this one may have all of the pool's connections.
+	// Blocks that wait here may hold all of the pool's connections. So the wait is bounded, and a full pool gets an extra one.
 	ctx, cancel := context.WithTimeout(ctx, DefaultLockTimeout)
 	defer cancel()
 	if p.pgx != nil && p.pgx.Stat().AcquiredConns() >= p.pgx.Stat().MaxConns() {

@@ -33,7 +33,7 @@ END IF; END $$`
 	pgRolledBack = "CV003"
 
 	inquiryTimeout = 5 * time.Second
-	// inquiryPause follows a connection that has failed. The pool may have more that are dead.
+	// inquiryPause is the pause after a connection has failed. The pool may have more that are dead.
 	inquiryPause = 50 * time.Millisecond
 )
 

@@ -78,19 +78,20 @@ type preparingWriter struct {
 	transaction *transaction
 	// outerHeader is what other middleware had set. It is kept if the handler's response is replaced.
 	outerHeader http.Header
-	hasBegun    bool
-	failure     *Error
-	// mustAbort says that only a panic can still break the response off.
+	// hasBegun says that the handler has given its final status, which ends the transaction's part.
+	hasBegun bool
+	failure  *Error
+	// mustAbort says that breakOff has failed, so that only a panic can still break the response off.
 	mustAbort bool
 }
 
-// breakOff makes the caller leave the work out, unless it has the whole response already.
+// breakOff makes further writes fail, so that the caller leaves the work out unless it has the whole response already.
 func (w *preparingWriter) breakOff() {
 	w.mustAbort = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Unix(1, 0)) != nil
 }
 
-// refuseInnerReceipt fails the part if something behind the middleware has joined the same call.
-// Its receipt would be replaced by one that is just as valid, so the caller would commit without its work.
+// refuseInnerReceipt fails the part if something behind the middleware has joined the same call. Otherwise this part's receipt
+// would replace the inner one, and the caller would commit without the inner work.
 func (w *preparingWriter) refuseInnerReceipt() {
 	t, inner := w.transaction, w.Header().Values(receiptHeader)
 	if len(inner) == 0 {

@@ -58,17 +58,17 @@ var myTimeouts = [...]string{"innodb_lock_wait_timeout", "lock_wait_timeout", "w
 type mysqlSession struct {
 	*branch
 	isOpen, isActive bool
-	// hasRow and hasFence say what the branch has in covenant_session.
+	// hasRow says that announce has inserted its row into covenant_session, and hasFence that fence has inserted its two.
 	hasRow, hasFence, hasTriedFence bool
-	// takesBlocks says that the announcement has shown the server to be MariaDB.
+	// takesBlocks says that the server is MariaDB, which runs a block of statements in one round trip. announce finds that out.
 	takesBlocks bool
-	// hasProof says that the check has inserted the proof.
+	// hasProof says that checkInBlock has inserted the proof, so that prepare need not.
 	hasProof bool
-	// mayBeLowered says that raise is due.
+	// mayBeLowered says that the session may have shortened timeouts, which raise must restore.
 	mayBeLowered bool
-	// failed is the first failed statement that counts, and that no rollback to a savepoint has undone.
+	// failed is the first error of a statement that was not caught on purpose, and that no rollback to a savepoint has undone.
 	failed error
-	// savepoints has what failed was at each of the application's savepoints, and ownSavepoints at each of the library's.
+	// savepoints has the value of failed at each of the application's savepoints, and ownSavepoints at each of the library's.
 	savepoints, ownSavepoints map[string]error
 	statements                keptStatements
 }
@@ -117,7 +117,8 @@ func (m *mysqlSession) insertMatching(ctx context.Context, table, row, identity 
 	})
 }
 
-// myVariables names a timeout, the session's own value of it, and the library's. That is NULL while it is not lowered.
+// myVariables names the variables with a timeout's current value, the session's own value, and the value that the library has
+// set. The last is NULL while the timeout is not lowered.
 func myVariables(timeout string) (now, own, ours string) {
 	return "@@session." + timeout, "@covenant_own_" + timeout, "@covenant_" + timeout
 }
@@ -208,14 +209,14 @@ func (m *mysqlSession) announce(ctx context.Context, l limits) (bool, *Error) {
 	return true, m.explainOwn(err)
 }
 
-// fence comes before a savepoint. In MySQL, a rollback that undoes a later announcement leaves a lock on the gap around its row,
-// which would hold up other transactions. Two rows of this connection keep that gap to itself.
+// fence must precede a savepoint. In MySQL, a rollback that undoes a later announcement leaves a lock on the gap around its row
+// in covenant_session, which would hold up other transactions. fence inserts two rows that confine that gap to this branch.
 func (m *mysqlSession) fence(ctx context.Context) {
 	if m.hasRow || m.hasTriedFence || m.transaction.isTest || m.transaction.log == noLog {
 		return
 	}
 	m.hasTriedFence = true
-	// A transaction with one database needs no such table. If the connection is gone, the savepoint reports that.
+	// Errors are ignored: a transaction with one database needs no such table, and the savepoint reports a lost connection.
 	below, above := m.fenceRows()
 	_ = m.atHome(ctx, func(home string) error {
 		result, err := m.lease.sql.ExecContext(ctx, "INSERT INTO "+tableIn(home, "session")+" SELECT CONNECTION_ID(), x FROM (SELECT '"+below+"' AS x UNION SELECT '"+above+"') f WHERE VERSION() NOT LIKE '%MariaDB%'")
@@ -227,14 +228,14 @@ func (m *mysqlSession) fence(ctx context.Context) {
 	})
 }
 
-// fenceRows are no XA ids, so the agent ignores them. They differ for each branch, because a prepared one keeps its rows locked
-// while its connection serves others.
+// fenceRows returns two texts that sort around the branch's id. They are no XA ids, so the agent ignores them. They differ for
+// each branch, because a prepared one keeps its rows locked while its connection serves others.
 func (m *mysqlSession) fenceRows() (below, above string) {
 	id := m.id().String()
 	return id[:len(id)-1] + "!", id + "~"
 }
 
-// deleteRows names only rows that exist, because the server would lock the gap of any other.
+// deleteRows deletes the branch's rows in covenant_session. It names no missing row, because the server would lock its gap.
 func (m *mysqlSession) deleteRows(ctx context.Context) error {
 	var ids []string
 	if m.hasFence {
@@ -328,7 +329,7 @@ func (m *mysqlSession) prepare(ctx context.Context, _ bool) *Error {
 	if !m.hasProof {
 		err = m.insertMatching(ctx, "proof", proof, m.identity)
 	}
-	// The block has inserted it, and a wrapper around the driver has hidden the second result.
+	// A duplicate means that checkInBlock has inserted the proof, and a wrapper around the driver has hidden that result.
 	if m.takesBlocks && errorNumber(err) == myDuplicate {
 		err = nil
 	}
@@ -454,7 +455,7 @@ func (m *mysqlSession) saw(query string, failed error) *Error {
 			m.failed = cmp.Or(m.failed, failed)
 		}
 		if number := errorNumber(failed); slices.Contains(myEndingConflicts, number) || number == myWrongXAState {
-			// No savepoint undoes a misuse.
+			// These errors fail the whole transaction, because no rollback to a savepoint undoes them.
 			return explainMySQL(m.name, failed)
 		}
 	} else if found := savepointForm.FindStringSubmatch(query); found != nil {
@@ -467,7 +468,7 @@ func (m *mysqlSession) saw(query string, failed error) *Error {
 		return nil
 	}
 	if m.failed != nil && mentions(query, "savepoint") && firstWord(query) != "RELEASE" {
-		// It may have moved a savepoint to after the error.
+		// The statement may have moved a savepoint to after the error, so no rollback is trusted to undo the error any more.
 		clear(m.savepoints)
 	}
 	return nil

@@ -12,7 +12,8 @@ func myBlock(statements string) string {
 	return "BEGIN NOT ATOMIC " + statements + "; END"
 }
 
-// check fails if the branch does not hold all of its work, or cannot undo all of it. It may insert the proof, if one is given.
+// check deletes the branch's rows in covenant_session, and fails if the branch has lost a part of its work or cannot undo all of
+// it. In MariaDB it also tries to insert the proof, if one is given.
 func (m *mysqlSession) check(ctx context.Context, proof string) *Error {
 	var hasWarned bool
 	var err error
@@ -40,7 +41,7 @@ func (m *mysqlSession) checkInSteps(ctx context.Context) (hasWarned bool, err er
 	return m.hasWarned(ctx)
 }
 
-// checkInBlock follows an announcement in MariaDB, so the branch has its row and no fence.
+// checkInBlock is checkInSteps in one round trip. It requires an announcement in MariaDB, so the branch has its row and no fence.
 func (m *mysqlSession) checkInBlock(ctx context.Context, home, proof string) (hasWarned bool, err error) {
 	statements := deleting(home, m.id().String()) + "; SAVEPOINT covenant; ROLLBACK TO covenant; SHOW WARNINGS"
 	if proof != "" {
@@ -65,7 +66,8 @@ func (m *mysqlSession) checkInBlock(ctx context.Context, home, proof string) (ha
 	return hasWarned, err
 }
 
-// isDetached follows XA PREPARE. In MariaDB it also restores the timeouts, which saves the round trip of raise.
+// isDetached reports whether XA PREPARE has detached the branch from the session. In MariaDB it also restores the timeouts, which
+// saves the round trip of raise.
 func (m *mysqlSession) isDetached(ctx context.Context) (isDetached bool, err error) {
 	if m.takesBlocks {
 		err = m.run(ctx, myBlock("IF @@in_transaction THEN SIGNAL SQLSTATE '45000'; END IF; "+raising()))

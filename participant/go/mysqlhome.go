@@ -11,9 +11,9 @@ import (
 
 // This file finds the agent's tables while a connection has selected the database of a tenant.
 
-// A home is what is known about the database to which a pool for MySQL leads.
+// A home is what is known about the MySQL database that has the agent's tables.
 type home struct {
-	// name is nil until the agent's tables were missing in a selected database, and have been found in this one.
+	// name is nil until findHome has found the database, which it seeks only after the tables were missing in the selected one.
 	name atomic.Pointer[string]
 	// hasUse says that the application has sent USE.
 	hasUse atomic.Bool
@@ -26,8 +26,8 @@ func tableIn(database, table string) string {
 	return "`" + strings.ReplaceAll(database, "`", "``") + "`.covenant_" + table
 }
 
-// matching is the clause that finds a row only in the database with that identity. An empty one matches any.
-// A database may be a copy of another, so its name counts.
+// matching is a FROM clause that gives a row only if the database has that identity, or if identity is empty. The identity
+// includes the database's name, because one database may be a copy of another.
 func matching(database, identity string) string {
 	from, name := " FROM "+tableIn(database, "identity"), "DATABASE()"
 	if database != "" {
@@ -45,7 +45,8 @@ func isElsewhere(err error) bool {
 	return own != nil && own.Code == "WRONG_DATABASE" || slices.Contains([]uint16{myNoTable, myNoSchema, 1044, 1142, 1143}, errorNumber(err))
 }
 
-// atHome runs a step on the agent's tables. If a tenant's database is selected, it runs it again in the agent's.
+// atHome runs a step on the agent's tables, and passes it their database, or "" for the selected one. If the step fails because a
+// tenant's database is selected, it is repeated with the agent's.
 func (m *mysqlSession) atHome(ctx context.Context, step func(database string) error) error {
 	known := m.pool.home
 	if name := known.name.Load(); name != nil {
@@ -63,7 +64,7 @@ func (m *mysqlSession) atHome(ctx context.Context, step func(database string) er
 	return step(name)
 }
 
-// hasChosenDatabase is false if the selected database is the one to which the pool leads, which database/sql does not tell.
+// hasChosenDatabase reports whether USE or a hook of the pool may have selected another database than the pool's default.
 func (m *mysqlSession) hasChosenDatabase(ctx context.Context) bool {
 	if m.pool.home.hasUse.Load() {
 		return true
@@ -77,7 +78,7 @@ func (m *mysqlSession) hasChosenDatabase(ctx context.Context) bool {
 	return err != nil || usual["database"] != own["database"]
 }
 
-// findHome gives no name after an error, because the one that led here says more.
+// findHome returns the database with the agent's identity, or "". It drops errors, because the caller's own says more.
 func (m *mysqlSession) findHome(ctx context.Context) string {
 	agent, failure := m.transaction.covenant.directory.lookUp(ctx, m.name)
 	if failure != nil {

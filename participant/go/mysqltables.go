@@ -29,11 +29,11 @@ var (
 	myTemporary = regexp.MustCompile(`(?i)\bTEMPORARY[\s*/]+TABLE\b\s*(?:IF\s+(?:NOT\s+)?EXISTS\b\s*)?(` + myName + `(?:\.` + myName + `)?)`)
 )
 
-// keptStatements has the statements of a branch, apart from its queries.
+// keptStatements has the texts that a branch has run, apart from single SELECTs, up to maxKeptBytes.
 type keptStatements struct {
 	texts map[string]bool
 	bytes int
-	// hasTemporary says that temporary tables have explained a warning, and isHidden that texts may not name all of them.
+	// hasTemporary says that temporary tables have explained a warning, and isHidden that texts may not name all used tables.
 	hasTemporary, isHidden bool
 }
 
@@ -49,7 +49,8 @@ func (k *keptStatements) add(query string) {
 	}
 }
 
-// suspect follows the warning. It finds nothing if temporary tables explain that, and an empty name if they cannot.
+// suspect is called after the warning that a rollback was incomplete. isFound is false if temporary tables alone explain the
+// warning. Otherwise table is one without transactions that the branch may have changed, or "" if none can be named.
 func (k *keptStatements) suspect(ctx context.Context, conn *sql.Conn) (table string, isFound bool) {
 	used := map[string]bool{}
 	for text := range k.texts {
@@ -77,7 +78,7 @@ func (k *keptStatements) suspect(ctx context.Context, conn *sql.Conn) (table str
 	return table, isFound
 }
 
-// checkTables follows a rollback. It gives a partial effect if that could not undo all of the work.
+// checkTables returns an error with a partial effect if the last rollback has warned, and temporary tables do not explain that.
 func (m *mysqlSession) checkTables(ctx context.Context, hasWarned bool) *Error {
 	if !hasWarned {
 		return nil
@@ -91,7 +92,8 @@ func (m *mysqlSession) checkTables(ctx context.Context, hasWarned bool) *Error {
 	return partial("NOT_TRANSACTIONAL", "the transaction changed a table in %s that has no transactions, such as one of MyISAM. That change has taken effect, and nothing else has; use InnoDB", m.name)
 }
 
-// dropTemporaryTables follows the check. MariaDB writes to freed memory if one is dropped while the branch is prepared.
+// dropTemporaryTables runs between check and the prepare. MariaDB writes to freed memory if a temporary table is dropped while
+// the branch is prepared.
 func (m *mysqlSession) dropTemporaryTables(ctx context.Context) *Error {
 	if !m.statements.hasTemporary {
 		return nil

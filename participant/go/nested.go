@@ -38,7 +38,7 @@ func Nested(ctx context.Context, name string, block func(ctx context.Context) er
 	if hasReturned = true; err != nil {
 		var own *Error
 		if own, err = parent.transaction.explain(err); own != nil && own.Kind == ErrMisuse {
-			_ = parent.transaction.fail(own) // end returns it.
+			_ = parent.transaction.fail(own) // child.end returns this failure.
 		}
 	}
 	if failure := child.end(ctx, err != nil); failure != nil {
@@ -152,8 +152,8 @@ func (s *scope) abortAfterFailedStatement() (reason *Error) {
 	return reason
 }
 
-// onEachBranch runs a step of the library. The caller counts as running, and no statement of the application can begin.
-// A failure fails the whole transaction, because nobody knows which work it would commit.
+// onEachBranch runs a step of the library on each branch, with its connLock. The caller must be counted in running. An error
+// fails the whole transaction, because nobody knows then which work it would commit.
 func (t *transaction) onEachBranch(step func(*branch) *Error) *Error {
 	for _, b := range t.branches {
 		if err := b.lockConn(t.ctx); err != nil {

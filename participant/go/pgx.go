@@ -14,7 +14,7 @@ import (
 // A PgxDB is to a pool of pgx what [Covenant.DB] is to one of database/sql. It has the methods of sqlc's DBTX for pgx, and Begin.
 type PgxDB struct {
 	origin origin
-	// real is set in a transaction that began outside every one of ours.
+	// real is set in a Tx that began outside every transaction of Covenant.
 	real pgx.Tx
 }
 
@@ -31,7 +31,7 @@ func (c *Covenant) Pgx(database string) PgxDB {
 	return PgxDB{origin: origin{covenant: c, database: database, isPgx: true}}
 }
 
-// start gives no statement outside every transaction.
+// start begins a statement in its transaction. It returns nil and no error for a statement that belongs to none.
 func (db PgxDB) start(ctx context.Context, how traits, queries ...string) (*statement, error) {
 	in, err := db.origin.route(ctx)
 	if err != nil {
@@ -209,7 +209,7 @@ func (r *pgxRows) read(call func() error) error {
 func (r *pgxRows) Scan(targets ...any) error {
 	return r.read(func() error {
 		if len(targets) == 1 {
-			// A RowScanner gets the real rows, and with them the connection. The open flag follows when they are closed.
+			// A RowScanner gets the real rows, and with them the connection. The open flag is set when the rows close.
 			if _, ok := targets[0].(pgx.RowScanner); ok {
 				r.statement.branch.isExposed = true
 			}

@@ -51,7 +51,8 @@ type pgxTx struct {
 	hasEnded bool
 }
 
-// laterMethods lets this package compile with a newer pgx. It is one level deeper than PgxDB, so the methods of that come first.
+// laterMethods lets this package compile when a newer pgx adds methods to Tx. It embeds Tx one level deeper than PgxDB's methods,
+// so those take precedence.
 type laterMethods struct{ pgx.Tx }
 
 func (tx *pgxTx) Commit(ctx context.Context) error {

@@ -21,14 +21,15 @@ type Pool struct {
 	pgx      *pgxpool.Pool
 	isMySQL  bool
 	isStrict bool
-	// losesStatements is set once a statement that the library has prepared in PostgreSQL was gone, or on another session.
+	// losesStatements is set once PostgreSQL has lacked a statement that the library had prepared, or had it already, as happens
+	// behind a pooler. The library then prepares no more statements.
 	losesStatements *atomic.Bool
 	variables       *variables
 	hookKeys        *hookKeys
 	home            *home
 }
 
-// inUse gives each pool a place for what a Covenant learns about it.
+// inUse copies the pools, and gives each copy empty places for what a Covenant learns about it.
 func inUse(given map[string]Pool) map[string]Pool {
 	pools := map[string]Pool{}
 	for name, pool := range given {
@@ -71,7 +72,8 @@ func (p Pool) hasDriver(name string) bool {
 // quotesNothing matches a message that has only plain words.
 var quotesNothing = regexp.MustCompile(`^(\w+: )?[A-Za-z ,.;-]+$`)
 
-// noConnection does not repeat the driver's message. That may quote the URL, or take a part of a malformed one for the host.
+// noConnection repeats the driver's message only if it cannot contain a password. A driver may quote the URL, or take a part of a
+// malformed one for the host.
 func noConnection(name string, cause error) *Error {
 	why := fmt.Sprintf("the driver's error (%T) may quote the password, so it is left out; check the URL, or see Unwrap", cause)
 	if said := serverSaid(cause); said != nil {
@@ -98,7 +100,7 @@ func (p Pool) explain(name string, err error) *Error {
 	return explainPostgres(err)
 }
 
-// A lease is a borrowed connection. One of its fields is set.
+// A lease is a borrowed connection. Exactly one of its fields is set.
 type lease struct {
 	sql *sql.Conn
 	pgx *pgxpool.Conn
@@ -113,7 +115,7 @@ func (p Pool) borrow(ctx context.Context) (l lease, err error) {
 	return l, err
 }
 
-// giveBack closes a connection whose state is not known. The server then rolls back what is open.
+// giveBack returns a clean connection to its pool. It closes any other, and the server then rolls back what is open.
 func (l lease) giveBack(ctx context.Context, isClean bool) {
 	// These errors only say that the connection is closed.
 	switch {

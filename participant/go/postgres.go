@@ -10,7 +10,8 @@ import (
 
 // docs/reference/sql-branches.md explains these statements.
 const (
-	// pgProve gives a branch with the open flag its name, which the function then checks.
+	// pgProve begins the call that inserts the proof. It replaces the open flag by the branch's id, which the function requires,
+	// so the call fails if the application has ended the transaction.
 	pgProve = `covenant_agent.prove(CASE WHEN current_setting('covenant.branch', true) = 'open'
 THEN set_config('covenant.branch', $1, true) ELSE $1 END, $2, `
 	pgProveAlways = "SELECT " + pgProve + "'always')"
@@ -21,11 +22,12 @@ WHEN bool_or(l.locktype = 'advisory' OR (l.locktype = 'relation' AND l.mode <> '
 WHEN pg_is_in_recovery() THEN 'is a standby' ELSE 'nothing' END
 FROM pg_locks l LEFT JOIN pg_foreign_table f ON f.ftrelid = l.relation
 WHERE l.pid = pg_backend_pid() AND pg_current_xact_id_if_assigned() IS NULL`
-	// pgHasWritten gives a ticket if so. It makes the checks of the proof, and makes a commit as durable as that of a prepared branch.
+	// pgHasWritten gives a pgTicket if the branch has written. It makes the checks of the proof, and makes a commit as durable as
+	// that of a prepared branch.
 	pgHasWritten = `SELECT CASE WHEN covenant_agent.prove('open', $1, 'never') OR pg_current_xact_id_if_assigned() IS NOT NULL
 OR EXISTS (SELECT FROM pg_locks l JOIN pg_foreign_table f ON f.ftrelid = l.relation
 WHERE l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock') THEN ` + pgTicket + " END"
-	// pgInsertProof makes the checks of the function itself. One that fails gives NULL, which its column refuses.
+	// pgInsertProof makes the checks of covenant_agent.prove inline. A failed check gives NULL, which its column refuses.
 	pgInsertProof = `INSERT INTO covenant_agent.proof (deadline, xa_id)
 SELECT CASE WHEN current_setting('covenant.branch', true) IN ('open', $1) THEN $3::int8 END,
 (SELECT $1 FROM covenant_agent.identity WHERE identity || '' = $2)
@@ -46,18 +48,19 @@ ON CONFLICT DO NOTHING RETURNING ` + pgAfterClaim
 // A postgresSession runs a branch in PostgreSQL, where a failed statement fails the whole transaction.
 type postgresSession struct {
 	*branch
-	// openFlag is the value of covenant.branch, once that is set. The server drops it if the application ends the transaction.
+	// openFlag is the value that the library has given the setting covenant.branch, or "" if it has yet to. The setting is local,
+	// so the server drops it if the application ends the transaction.
 	openFlag string
-	// isOpenFlagLate says that a savepoint is older than the open flag.
+	// isOpenFlagLate says that a savepoint is older than the open flag, so that a rollback to it may undo the flag.
 	isOpenFlagLate bool
 	// prepares says that the application's statements are prepared on this connection, so that the library's can be too.
 	prepares bool
 	// claimed and claimFailure are the answer to the claim that was sent with BEGIN.
 	claimed      string
 	claimFailure error
-	// expected is the status that follows from the statements so far. It serves for drivers that do not tell the server's own.
+	// expected is the transaction status that follows from the statements so far, for drivers that do not tell the real one.
 	expected byte
-	// firstCause is the failed statement that the server now answers with 25P02.
+	// firstCause is the error that has failed the transaction, so that the server answers later statements with 25P02.
 	firstCause error
 }
 
@@ -86,7 +89,8 @@ func (p *postgresSession) open(ctx context.Context, l limits) *Error {
 	return p.apply(ctx, l, pgSQL(begin))
 }
 
-// openAndClaim leaves the answer to claim, unless the connection was dead and another one may do.
+// openAndClaim sends the begin and the claim of the key together, and keeps the answer for claim. It fails only if the connection
+// was dead, so that the branch can try another.
 func (p *postgresSession) openAndClaim(ctx context.Context, l limits, statements ...pgStatement) *Error {
 	if l != (limits{}) {
 		statements = append(statements, p.selecting(l))
@@ -167,7 +171,7 @@ func (p *postgresSession) afterRollback() {
 	}
 }
 
-// missingOpenFlag is for a branch that has only set savepoints, and so was never announced.
+// missingOpenFlag returns the statement that sets the open flag, if no announcement has set the flag.
 func (p *postgresSession) missingOpenFlag() []pgStatement {
 	if p.takeOpenFlag() {
 		return []pgStatement{pgSQL(pgSetOpenFlag)}
@@ -175,14 +179,14 @@ func (p *postgresSession) missingOpenFlag() []pgStatement {
 	return nil
 }
 
-// checkAsUnprepared learns whether the branch has written. It may then commit without a proof.
+// checkAsUnprepared sets hasWritten and ticket. It makes the checks of the proof, so that the branch may commit without one.
 func (p *postgresSession) checkAsUnprepared(ctx context.Context) *Error {
 	answer, err := p.ask(ctx, append(p.missingOpenFlag(), pgSQL(pgHasWritten, p.identity))...)
 	p.ticket, p.hasWritten = answer, answer != ""
 	return p.explainOwn(err)
 }
 
-// prepare proves first, because after a failed statement PREPARE TRANSACTION rolls back without an error.
+// prepare inserts the proof first, because after a failed statement PREPARE TRANSACTION rolls back without an error.
 func (p *postgresSession) prepare(ctx context.Context, always bool) *Error {
 	first, id := p.missingOpenFlag(), p.id().String()
 	if always && p.prepares {
@@ -276,7 +280,7 @@ func (p *postgresSession) admit(ctx context.Context, query string) *Error {
 		return err
 	}
 	if p.isExposed && resetsAll(query) && p.failure() == nil {
-		// The open flag that follows this statement would hide an earlier end.
+		// The open flag is set again after RESET ALL, which would hide an earlier end of the transaction.
 		return p.checkOpenFlag(ctx)
 	}
 	return nil
@@ -306,10 +310,10 @@ func (p *postgresSession) saw(query string, failed error) *Error {
 		// The next statement would otherwise commit at once.
 		return p.endedByApplication().from(failed)
 	case isUnchecked && p.openFlag == "":
-		// A failed transaction could take no open flag, and this statement has left it in an unknown way.
+		// The open flag could not be set in the failed transaction, so nothing shows whether this statement has ended that one.
 		return p.endedByApplication()
 	case isUnchecked && p.isOpenFlagLate:
-		// A later rollback to a savepoint would repeat the open flag, and hide an end.
+		// A later rollback to a savepoint would set the open flag again, and so hide an end of the transaction.
 		if err := p.checkOpenFlag(p.transaction.ctx); err != nil {
 			return err
 		}

@@ -121,7 +121,8 @@ func (p *postgresSession) withPgx(use func(*pgconn.PgConn) error) error {
 // preparesKey is the entry of a connection that says whether pgx has prepared a statement of the application on it.
 const preparesKey = "covenant.prepares"
 
-// meetDriver treats every other driver than pgx as exposed, because it shows neither the status nor how it reads a text.
+// meetDriver sets prepares from the connection. With any other driver than pgx it sets isExposed, because such a driver shows
+// neither the transaction's status nor how the server reads a text.
 func (p *postgresSession) meetDriver() {
 	err := p.withPgx(func(conn *pgconn.PgConn) error {
 		p.prepares = conn.CustomData()[preparesKey] == true && !p.pool.losesStatements.Load()
@@ -130,10 +131,10 @@ func (p *postgresSession) meetDriver() {
 	p.isExposed = p.isExposed || err == errNotPgx
 }
 
-// notePrepared follows a statement that has succeeded in the pool's own mode.
-// The mode alone proves nothing, because an application that gives no arguments also works behind an old pooler.
+// notePrepared follows a statement that has succeeded in the pool's own mode, and sets prepares if that mode caches statements.
+// The mode alone proves nothing: an application that gives no arguments also works behind a pooler that cannot prepare.
 func (p *postgresSession) notePrepared() {
-	// Other drivers get texts.
+	// The error means another driver than pgx, with which the library never prepares.
 	_ = p.withConn(func(conn *pgx.Conn) error {
 		data := conn.PgConn().CustomData()
 		if data[preparesKey] == nil {
@@ -165,7 +166,8 @@ func (p *postgresSession) run(ctx context.Context, statements ...pgStatement) (v
 	return values, err
 }
 
-// send may prepare the statements that have values. There is only one Sync, so the server skips all that follow a failure.
+// send runs statements in one round trip, and with prepares set it prepares those that have values. There is only one Sync, so
+// the server skips all that follow a failure.
 func (p *postgresSession) send(ctx context.Context, conn *pgx.Conn, statements []pgStatement) ([]*pgconn.Result, error) {
 	if !p.prepares || !slices.ContainsFunc(statements, func(s pgStatement) bool { return len(s.values) > 0 }) {
 		return conn.PgConn().Exec(ctx, asText(statements...)).ReadAll()
@@ -186,7 +188,8 @@ func (p *postgresSession) send(ctx context.Context, conn *pgx.Conn, statements [
 	return conn.PgConn().ExecBatch(ctx, &batch).ReadAll()
 }
 
-// commit sends a statement that commits. With pgx it reads the answer itself, because only a notice says that the wait for a standby was cancelled.
+// commit sends a statement that commits. With pgx it reads the answer itself, because only a notice says that the wait for a
+// standby was cancelled.
 func (p *postgresSession) commit(ctx context.Context, statement string) (isReplicated bool, err error) {
 	isReplicated = true
 	err = p.withPgx(func(conn *pgconn.PgConn) (refusal error) {

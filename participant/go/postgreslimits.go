@@ -40,7 +40,7 @@ func (s *pgSettings) parameter(value string) string {
 	return "$" + strconv.Itoa(len(s.values))
 }
 
-// lower sets a timeout, unless the session's own is shorter. The expression now reads that.
+// lower sets a timeout, unless the session's own is shorter. now is the SQL expression that reads the session's own.
 func (s *pgSettings) lower(t pgTimeout, now string) {
 	most := s.parameter(strconv.FormatInt(t.milliseconds(), 10) + "ms")
 	s.parts = append(s.parts, "CASE WHEN "+now+"::interval NOT BETWEEN '1ms' AND "+most+"::text::interval THEN set_config('"+t.name+"', "+most+", true) END")
@@ -58,7 +58,8 @@ func pgDuration(shown string) time.Duration {
 	return time.Duration(count) * units[shown[len(digits):]]
 }
 
-// takeOpenFlag reports whether the caller must send the open flag. A second one would hide an end of the transaction since the first.
+// takeOpenFlag reports whether the caller must set the open flag, and counts it as set. Setting it twice would hide an end of the
+// transaction in between.
 func (p *postgresSession) takeOpenFlag() bool {
 	if p.openFlag != "" {
 		return false
@@ -67,7 +68,7 @@ func (p *postgresSession) takeOpenFlag() bool {
 	return true
 }
 
-// checkOpenFlag finds an end of the transaction that neither a text nor the server's status has shown.
+// checkOpenFlag fails if the open flag is gone, which means that the application has ended the transaction.
 func (p *postgresSession) checkOpenFlag(ctx context.Context) *Error {
 	flag, err := p.ask(ctx, pgSQL("SELECT current_setting('covenant.branch', true)"))
 	if err == nil && flag != p.openFlag {
@@ -97,6 +98,7 @@ func (p *postgresSession) apply(ctx context.Context, l limits, first ...pgStatem
 	return p.explainOwn(p.lowerBySet(ctx, first, l.timeouts()))
 }
 
+// selecting returns the SELECT that sets the limits, and the open flag if that is missing.
 func (p *postgresSession) selecting(l limits) pgStatement {
 	var settings pgSettings
 	if p.takeOpenFlag() {
@@ -121,8 +123,8 @@ func (p *postgresSession) beforeClaim(wait time.Duration) pgStatement {
 	return settings.statement()
 }
 
-// lowerBySet runs some statements, and then shortens the timeouts that are longer or turned off, without taking a snapshot.
-// Mostly the session has none, so they are set in the same round trip, and taken back where that was wrong.
+// lowerBySet runs some statements, and then shortens the timeouts that are longer or turned off, without taking a snapshot. Most
+// sessions have no timeouts, so all are set at once. A second round trip restores any that was shorter.
 func (p *postgresSession) lowerBySet(ctx context.Context, first []pgStatement, wanted []pgTimeout) error {
 	var shows, sets, repairs []pgStatement
 	for _, timeout := range wanted {

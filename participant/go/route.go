@@ -30,7 +30,7 @@ type origin struct {
 	inner *innerTx
 	// seat is nil for a statement on a pool of pgx.
 	seat *seat
-	// tie describes what holds the statements to a connection outside every transaction, if anything does.
+	// tie is empty unless the statements are bound to a connection outside every transaction. It then says why, for the error.
 	tie string
 	// isOutside says that the application called Begin with [Outside].
 	isOutside bool
@@ -68,7 +68,8 @@ func (o origin) route(ctx context.Context) (*scope, error) {
 	return nil, refusal
 }
 
-// scopeFor may give a scope together with a refusal, which then fails its transaction.
+// scopeFor finds a statement's scope by its Tx, its context or its goroutine. If it returns both a scope and a refusal, the
+// caller must fail that scope's transaction.
 func (o origin) scopeFor(ctx context.Context) (*scope, *Error) {
 	in, isExpected := ctx.Value(scopeKey{}).(*scope)
 	if o.inner != nil {
@@ -101,8 +102,8 @@ func (o origin) noTransaction(why string) *Error {
 	return newError(ErrMisuse, "NO_TRANSACTION", "a statement in %.200s was not sent, because its context has no transaction and %s. For work that commits by itself, pass covenant.Outside(ctx)", o.database, why)
 }
 
-// warnIfStray follows a statement that joins nothing. An older goroutine or a timer may be running it for an open block.
-// It may as well be unrelated, so a refusal would break correct programs, and only under load.
+// warnIfStray warns once of a write that joins nothing while a block is open, because an older goroutine or a timer may be
+// running it for that block. The write may as well be unrelated, so a refusal would break correct programs, and only under load.
 func (o origin) warnIfStray(ctx context.Context, queries ...string) {
 	c := o.covenant
 	if c.openBlocks.Load() == 0 || o.isOutside || isOutside(ctx) || len(queries) == 1 && looksLikeARead(queries[0]) {
@@ -127,7 +128,7 @@ func scopeOfCall(ctx context.Context, allowOutside bool) (*scope, *Error) {
 	return nil, nil
 }
 
-// warnOfEscape is for work that programs may do on purpose with a context from outside the block.
+// warnOfEscape warns once of work that began inside a block without the block's context. Programs may do that on purpose.
 func warnOfEscape(ctx context.Context, what string) {
 	if s, _, _ := blockOfGoroutine(); s != nil && !isOutside(ctx) {
 		c := s.transaction.covenant

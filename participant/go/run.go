@@ -104,7 +104,7 @@ func (c *Covenant) Run(ctx context.Context, key string, block func(ctx context.C
 			// A new run would find the key on the primary, and report a success.
 			return result, err
 		case own != nil && own.Kind == ErrUnknown && key != "":
-			// The wait for the key says less than the error of the run that may have committed.
+			// The error of a run that only waited for the key does not replace that of a run that may have committed.
 			if inDoubt[t.id] = t; unknown == nil || t.hasKey {
 				unknown = own
 			}
@@ -137,7 +137,7 @@ type repetitions struct {
 	limit, ordinary, victims int
 }
 
-// after says whether a new run follows one that failed, and after which pause.
+// after counts a failed run, and returns whether a new run follows and after which pause.
 func (r *repetitions) after(own, unknown *Error) (pause time.Duration, isRepeated bool) {
 	if own != nil && own.deadlock != nil {
 		r.victims++
@@ -182,8 +182,8 @@ func (c *Covenant) checkRun(ctx context.Context, key string, chosen options) *Er
 	return nil
 }
 
-// runOnce returns the error for the application, and what this transaction itself made of it. The two differ because the block
-// may wrap an error, or pass on that of another transaction.
+// runOnce runs the block once. err is the error for the application, and own is this transaction's failure, if it knows one. The
+// two differ because the block may wrap an error, or pass on that of another transaction.
 func (c *Covenant) runOnce(ctx context.Context, id, key string, chosen options, block func(context.Context) error) (t *transaction, own *Error, err error) {
 	t = c.newTransaction(ctx, stamp{id: id})
 	t.key = key
@@ -252,7 +252,7 @@ func (t *transaction) claimInDatabase() (earlier string, _ *Error) {
 	return "", s.branch.stepFailed(err)
 }
 
-// explain says what the block's error means. An error that means nothing to the transaction is returned as it is.
+// explain returns the transaction's own failure behind the block's error, or nil, and the error for the application.
 func (t *transaction) explain(failed error) (*Error, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -260,7 +260,7 @@ func (t *transaction) explain(failed error) (*Error, error) {
 		return t.failure, t.failure
 	}
 	if errors.Is(failed, ErrAlreadyDone) {
-		// The caller would take that for this transaction's success.
+		// The caller would take another transaction's ErrAlreadyDone for this transaction's success.
 		own := newError(ErrAborted, "BLOCK_FAILED", "the block returned the error of another transaction: %v", failed).of(t.id)
 		return own, own
 	}

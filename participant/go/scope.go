@@ -59,7 +59,7 @@ func (s *scope) abortedAlready() *Error {
 	return newError(ErrAborted, "ENDED", "the nested transaction was aborted, so this is not part of the transaction").of(s.transaction.id)
 }
 
-// locked runs a change if the scope can go on. If the change fails, the transaction cannot commit without it.
+// locked runs a change with the transaction's mu, if the scope can go on. An error of the change fails the whole transaction.
 func (s *scope) locked(change func() *Error) *Error {
 	var late *Error
 	failure := s.transaction.locked(func() *Error {
@@ -88,7 +88,8 @@ func (s *scope) fail(err *Error) {
 	s.failure = cmp.Or(s.failure, err.of(t.id))
 }
 
-// add requires mu. It changes the root's work first, because only that can reach a limit.
+// add requires mu. It applies a change to the work of the scope and of its ancestors. The root comes first, because its work
+// reaches a limit before any other.
 func (s *scope) add(change func(*work) error) error {
 	s.transaction.changes.Add(1)
 	if s.parent != nil {
@@ -107,7 +108,7 @@ func (s *scope) abort() {
 	}
 }
 
-// uses requires mu.
+// uses requires mu. It lists a participant in the scope's node of the tree.
 func (s *scope) uses(participant string) {
 	if at, isListed := slices.BinarySearch(s.tree.own.Participants, participant); !isListed {
 		s.tree.own.Participants = slices.Insert(s.tree.own.Participants, at, participant)

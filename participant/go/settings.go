@@ -30,7 +30,8 @@ const (
 	// pgWithoutHidden gives a clause that puts an empty table in the place of each catalog that the role may not read.
 	pgWithoutHidden = `SELECT coalesce('WITH ' || string_agg(t || ' AS (SELECT (NULL::' || t || ').*)', ', '), '')
 FROM unnest('{pg_proc,pg_policy,pg_attrdef,pg_rewrite}'::text[]) t WHERE NOT has_table_privilege(t, 'SELECT')`
-	// pgStrongerRole leaves the current role if that loses no right. A login inherits the rights of its roles, but not that of a superuser.
+	// pgStrongerRole switches to another role if the login has all rights of the current one. A login inherits the rights of its
+	// roles, but not the status of a superuser.
 	pgStrongerRole = `CASE WHEN current_setting('is_superuser') = 'off' AND pg_has_role(session_user, current_user, 'USAGE') THEN set_config('role', %s, true) END`
 	// pgCatalog reads the constants of stored trees, because pg_get_expr would wait for the lock of each table.
 	// 2077 and 3294 are the fixed ids of current_setting, and those of an application's own objects begin at 16384.
@@ -64,8 +65,8 @@ var (
 	numberForm       = regexp.MustCompile(`^-?\d+(\.\d+)?$`)
 )
 
-// settings have each value as an expression of SQL. An empty one stands for the default.
-// A variable has no entry only if its name was not known.
+// settings have each value by name, as an expression of SQL. An empty value stands for the default. A variable has no entry only
+// if its name was not known at the reading.
 type settings map[string]string
 
 func isVariable(name string) bool {
@@ -96,7 +97,7 @@ type settingKind int
 
 const (
 	setsNothing settingKind = iota
-	// setsUnseen is the call of a function.
+	// setsUnseen is the call of a function, which may set something that the text does not show.
 	setsUnseen
 	setsLocally
 	setsLastingly
@@ -128,12 +129,12 @@ func settingKindOf(text string, isMySQL bool) (kind settingKind) {
 	return kind
 }
 
-// isAboutLastStatement reports whether a reading before a text for MySQL would change its result.
+// isAboutLastStatement reports whether a text for MySQL asks about the previous statement, so that no reading may precede it.
 func isAboutLastStatement(text string) bool {
 	return mentions(text, "row_count") || mentions(text, "found_rows")
 }
 
-// isRepeatable reports whether a text for PostgreSQL has no arguments, and leaves nothing that a new begin could not get again.
+// isRepeatable reports whether a text for PostgreSQL has only SET, RESET and SAVEPOINT, without arguments.
 func isRepeatable(text string) bool {
 	for words := range statementsIn(text, false) {
 		if !slices.Contains([]string{"SET", "RESET", "SAVEPOINT"}, words[0]) {
@@ -170,14 +171,14 @@ func beginsWithCall(query string) bool {
 	return after == "(" && !builtInForm.MatchString(name)
 }
 
-// variables are the names that an application has made up in one database. PostgreSQL does not list them.
+// variables are the names of the settings that an application has made up in one database. PostgreSQL does not list them.
 type variables struct {
 	mu        sync.Mutex
 	names     []string
 	catalogAt time.Time
 }
 
-// add returns all that are known.
+// add remembers names, and returns all that are known, oldest first.
 func (v *variables) add(names ...string) []string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -198,7 +199,7 @@ func matches(form *regexp.Regexp, text string) (found []string) {
 	return found
 }
 
-// learn comes before a statement of the application.
+// learn remembers the variables that a statement of the application names, and returns what it may do to the settings.
 func (p Pool) learn(text string) settingKind {
 	kind := settingKindOf(text, p.isMySQL)
 	if p.isMySQL && strings.Contains(text, "@") {
@@ -245,7 +246,7 @@ func (p Pool) readCatalog(ctx context.Context, l lease) (err error) {
 	return err
 }
 
-// readSettings takes the snapshot of an open transaction in PostgreSQL.
+// readSettings returns the settings of a connection. In PostgreSQL, its query takes the snapshot of an open transaction.
 func (p Pool) readSettings(ctx context.Context, l lease) (found settings, _ error) {
 	if err := p.readCatalog(ctx, l); err != nil {
 		return nil, err
@@ -287,8 +288,8 @@ func readMySQL(ctx context.Context, conn *sql.Conn, variables []string) (setting
 	return found, err
 }
 
-// writeSettings makes changes that end with the transaction in PostgreSQL, which refuses another "database".
-// The role decides which schemas MySQL lets it use.
+// writeSettings applies changes to a connection. In PostgreSQL they end with the transaction, and a change of "database" fails.
+// In MySQL they last, and the role is set first, because it decides which databases may be used.
 func (p Pool) writeSettings(ctx context.Context, l lease, changes settings) error {
 	var parts []string
 	role := "role"

@@ -14,52 +14,59 @@ const maxCheckouts = 16
 // A seat is one connection or Tx of the application that shares a branch's session with the others. A statement on a pool is a
 // seat of its own.
 type seat struct {
-	// taken is the context with which the pool would have been asked for it.
+	// taken is the context with which the application would have taken the connection from its pool.
 	taken context.Context
-	// isLeft says that it would be back in the pool. What it has set then holds for the whole block.
+	// isLeft says that the application is done with the seat, so that its settings now hold for the other seats too.
 	isLeft atomic.Bool
 }
 
 // A change is what a statement has set.
 type change struct {
 	seat *seat
-	// inner is the outermost Tx, if the change ends with that.
-	inner  *innerTx
+	// inner is the outermost Tx if the change ends with that Tx, and otherwise nil.
+	inner *innerTx
+	// number is the value of sharing.count when the change was made.
 	number int
 	kind   settingKind
 	text   string
 	values settings
 }
 
+// A checkout has the settings that the pool's hooks give a connection for one context.
 type checkout struct {
 	taken    context.Context
 	settings settings
 }
 
-// sharing keeps the settings of seats apart on the one connection of a branch. It belongs to the holder of connLock.
-// docs/internals/tenants.md has the algorithm, which all libraries follow.
+// sharing lets each seat keep its own settings on the one connection of a branch. The branch's connLock guards it. A reading is
+// one call of branch.read. docs/internals/tenants.md has the algorithm, which all libraries follow.
 type sharing struct {
+	// first is the context with which the branch borrowed its connection.
 	first context.Context
-	// base is the first reading, and left what the seats that have left have set since.
+	// base is the first reading, and nil before it. left has the oldest changes of seats that have left, which hold for all.
+	// actual is what the session has now, apart from the pending change.
 	base, left, actual settings
-	changes            []*change
-	// pending stands for the statements since the last reading. Any of them may have called a function.
+	// changes are those that are still in effect and not merged into left, oldest first.
+	changes []*change
+	// pending stands for the statements since the last reading, or is nil. Any of them may have changed a setting.
 	pending *change
 	// local has the last local change of each setting, for the warning about one that a statement lacks.
 	local map[string]*change
-	// savepoints has each open savepoint by its name.
+	// savepoints has the state at each savepoint, by its name.
 	savepoints map[string]savepoint
 	count      int
 	checkouts  []checkout
 	checks     deferredChecks
 	// outsideTx is the turn of the statements that are in no Tx.
 	outsideTx *turn
-	// early has all statements so far. It is nil after one that beginAgain could not repeat.
+	// early has the statements that beginAgain must repeat. It is nil after one that cannot be repeated.
 	early []pgStatement
-	// isStale says that a rollback has followed the last reading.
+	// isStale says that a rollback has followed the last reading, hasWritten that the library has written a setting, and hasLock
+	// that the application ran LOCK before its first query.
 	isStale, hasWritten, hasLock bool
 }
 
+// A savepoint has the seat that set it, the number of changes before it, and whether a reading preceded it.
 type savepoint struct {
 	seat    *seat
 	count   int
@@ -79,12 +86,13 @@ func cannotGetSettings(database string, why error) *Error {
 	return newError(ErrMisuse, "OTHER_SETTINGS", "a statement in %s was not sent, because it cannot get the settings of its own connection (%v); use one tenant in each transaction", database, why)
 }
 
+// canAsk reports whether the settings can be read now. That is not so in SQLite, or in a failed transaction of PostgreSQL.
 func (b *branch) canAsk() bool {
 	_, isPostgres := b.session.(*postgresSession)
 	return isPostgres && b.session.failure() == nil || b.pool.isMySQL && !b.pool.hasDriver("sqlite")
 }
 
-// read asks the server, and completes the pending change.
+// read gets the session's settings from the server, and records the difference to actual as the values of the pending change.
 func (b *branch) read(ctx context.Context) *Error {
 	s := &b.sharing
 	now, err := b.pool.readSettings(ctx, b.lease)
@@ -101,7 +109,7 @@ func (b *branch) read(ctx context.Context) *Error {
 	}
 	if c := s.pending; c != nil && !s.isStale {
 		c.values = s.actual.changesTo(now)
-		// No difference shows that it has made a local value last.
+		// A statement that makes a local value lasting causes no difference, so the names in its text count too.
 		for _, name := range matches(targetForm, strings.ToLower(c.text)) {
 			if now[name] != "" {
 				c.values[name] = now[name]
@@ -122,7 +130,7 @@ func (b *branch) read(ctx context.Context) *Error {
 	return b.beginAgain(ctx)
 }
 
-// settle comes before a savepoint, and before the end of a Tx.
+// settle reads the pending change, if there is one. It must precede a savepoint and the end of a Tx.
 func (b *branch) settle(ctx context.Context) *Error {
 	if b.sharing.pending == nil || !b.canAsk() {
 		return nil
@@ -130,7 +138,7 @@ func (b *branch) settle(ctx context.Context) *Error {
 	return b.read(ctx)
 }
 
-// hooked gives what the pool's hooks would set for a context, or nil if that is what they have set for the branch.
+// hooked returns the settings that the pool's hooks would give the context taken, or nil if the branch's connection got the same.
 func (b *branch) hooked(ctx, taken context.Context) (settings, *Error) {
 	s, keys := &b.sharing, b.pool.hookKeys
 	if keys.areAlike(s.first, taken) {
@@ -149,14 +157,15 @@ func (b *branch) hooked(ctx, taken context.Context) (settings, *Error) {
 	return found, nil
 }
 
-// common are the settings that hold for all.
+// common returns the settings of a seat that has set nothing and has the branch's own context.
 func (b *branch) common() settings {
 	return b.wanted(&seat{taken: b.sharing.first}, nil)
 }
 
+// wanted returns a seat's settings. Each of these overrides the last: base, what other seats have left, hooked, its own changes.
 func (b *branch) wanted(own *seat, hooked settings) settings {
 	s := &b.sharing
-	// The hooks would replace what another tenant has left on a connection.
+	// A lasting change reaches only seats with a like context, because the hooks would replace another tenant's settings.
 	reaches := func(c *change, taken context.Context) bool {
 		return c.seat.isLeft.Load() && (c.kind != setsLastingly || b.pool.hookKeys.areAlike(c.seat.taken, taken))
 	}
@@ -203,7 +212,8 @@ func (b *branch) sit(ctx context.Context, o origin, text string, kind settingKin
 		return nil
 	}
 	if s.base == nil && s.hasLock && !b.hasQuery && !b.pool.isMySQL && b.pool.hookKeys.areAlike(s.first, o.seat.taken) {
-		// It has locked a table and may lock more, so a reading would make all its queries miss the last commits to those.
+		// The application has locked a table and may lock more. Above READ COMMITTED, a reading would take the snapshot too
+		// early, and the application's queries would miss the last commits to those tables.
 		if level, err := b.session.isolation(ctx); err != nil || !strings.HasPrefix(level, "READ ") {
 			return err
 		}
@@ -263,7 +273,7 @@ func (s *sharing) turnOf(o origin) *turn {
 	return t
 }
 
-// warnOfLost comes before a query, which may lack a local setting that it would have had in 0.1.4.
+// warnOfLost warns once if a query lacks a local setting that another seat has made, and that SettingsShared would have given it.
 func (b *branch) warnOfLost(own *seat) {
 	s, c := &b.sharing, b.transaction.covenant
 	for name, local := range s.local {
@@ -277,7 +287,7 @@ func (b *branch) warnOfLost(own *seat) {
 	}
 }
 
-// mustRead is false while ordinary statements of one connection follow each other.
+// mustRead reports whether a statement needs a reading first. Consecutive ordinary statements of one seat need none.
 func (b *branch) mustRead(own *seat, hooked settings, text string, kind settingKind) bool {
 	s := &b.sharing
 	if s.base == nil || s.isStale || !b.pool.isComplete(s.actual) && !isAboutLastStatement(text) {
@@ -306,7 +316,7 @@ func (b *branch) write(ctx context.Context, changes settings) *Error {
 	return nil
 }
 
-// noteEarly learns of each statement, until there is one that beginAgain could not repeat.
+// noteEarly adds a statement to early, or sets early to nil if beginAgain could not repeat the statement.
 func (b *branch) noteEarly(text string) {
 	s := &b.sharing
 	s.hasLock = s.hasLock || !b.hasQuery && firstWord(text) == "LOCK"
@@ -317,7 +327,8 @@ func (b *branch) noteEarly(text string) {
 	}
 }
 
-// beginAgain drops the snapshot of a reading, because the application may still choose its level or lock a table.
+// beginAgain restarts a transaction in which only a reading has taken the snapshot, and repeats the statements so far. The
+// application may still want to choose its isolation level or lock a table.
 func (b *branch) beginAgain(ctx context.Context) *Error {
 	p, isPostgres := b.session.(*postgresSession)
 	if !isPostgres || b.hasQuery || b.sharing.early == nil {
@@ -343,7 +354,7 @@ func (b *branch) followSavepoint(own *seat, text string) {
 	}
 }
 
-// noteSavepoint takes no seat for the savepoint of a child, whose abort undoes the changes of all.
+// noteSavepoint records a savepoint. own is nil for that of a child, whose abort undoes the changes of all seats.
 func (s *sharing) noteSavepoint(name string, own *seat) {
 	if s.savepoints == nil {
 		s.savepoints = map[string]savepoint{}
@@ -351,7 +362,7 @@ func (s *sharing) noteSavepoint(name string, own *seat) {
 	s.savepoints[name] = savepoint{own, s.count, s.base != nil}
 }
 
-// undone follows a rollback to a savepoint. That of MySQL undoes none.
+// undone drops the changes that a rollback to a savepoint has undone. In MySQL, a rollback undoes no setting.
 func (b *branch) undone(name string) {
 	s := &b.sharing
 	if s.isStale = s.isStale || !b.pool.isMySQL && s.base != nil; s.isStale {

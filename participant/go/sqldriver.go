@@ -59,7 +59,7 @@ type proxy struct {
 	handle *sql.DB
 	conn   *sql.Conn
 	tx     *sql.Tx
-	// chosen are the statements by which a Conn has changed its settings for good, on the connection of chosenIn.
+	// chosen are the statements by which a Conn has made lasting settings. They ran in the transaction chosenIn.
 	chosen   []choice
 	chosenIn *transaction
 }
@@ -81,7 +81,7 @@ func (p *proxy) IsValid() bool {
 	return p.Close() == nil
 }
 
-// ResetSession is how it says that the application takes the connection again.
+// ResetSession is how database/sql says that the application takes the connection again.
 func (p *proxy) ResetSession(ctx context.Context) error {
 	p.seat = &seat{taken: ctx}
 	return nil
@@ -105,8 +105,8 @@ func (p *proxy) giveBack() {
 // CheckNamedValue leaves every argument to the real driver.
 func (p *proxy) CheckNamedValue(*driver.NamedValue) error { return nil }
 
-// route also moves a limit of connections from the handle, where GORM's users set it, to the pool that has the connections.
-// On the handle, it would let statements that wait for a transaction's locks keep that transaction from going on.
+// route finds a statement's scope. It also moves a limit of connections from the handle, where GORM's users set it, to the real
+// pool. On the handle, statements that wait for a transaction's locks could use up the limit and block that transaction.
 func (p *proxy) route(ctx context.Context) (*scope, error) {
 	if most, pool := p.handle.Stats().MaxOpenConnections, p.pool().sql; most > 0 && pool != nil {
 		pool.SetMaxOpenConns(most)
@@ -119,7 +119,7 @@ func (p *proxy) route(ctx context.Context) (*scope, error) {
 	return in, err
 }
 
-// chooseAgain gives a Conn its settings on the connection that follows that of a block.
+// chooseAgain repeats a Conn's lasting settings once it is used outside the transaction in which it made them.
 func (p *proxy) chooseAgain(ctx context.Context) error {
 	chosen, in := p.chosen, p.chosenIn
 	p.chosen = nil
@@ -158,7 +158,8 @@ func (p *proxy) Ping(ctx context.Context) error {
 	return p.useConn(ctx, func() error { return p.conn.PingContext(ctx) })
 }
 
-// send runs one statement where it belongs. The statement ends with the call, unless that gives its runner something to close.
+// send runs one statement in its transaction, or else on a real connection. Unless call fails or says that it is done, the
+// statement stays open until its runner is closed.
 func (p *proxy) send(ctx context.Context, query string, args []any, call func(context.Context, querier, runner) (isDone bool, err error)) error {
 	in, err := p.route(ctx)
 	if err != nil {
@@ -305,7 +306,7 @@ type proxyResult struct {
 	idErr, rowsErr error
 }
 
-// keep reads the real result at once. It locks its connection, which may belong to somebody else later.
+// keep copies the real result at once, because reading it locks its connection, which may belong to somebody else later.
 func (r *proxyResult) keep(result sql.Result, err error) error {
 	if err == nil {
 		r.id, r.idErr = result.LastInsertId()

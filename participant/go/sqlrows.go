@@ -8,14 +8,14 @@ import (
 	"reflect"
 )
 
-// A runner makes the calls of the driver for one statement. [statement] says how.
+// A runner makes the driver's calls for one statement. The methods of [statement] describe the contract.
 type runner interface {
 	run(call func() (isDone bool, err error)) error
 	keepOpen(closeRows func() error)
 	close() error
 }
 
-// unjoined is the runner outside every transaction, where nobody needs to see errors or take turns.
+// unjoined is the runner of a statement outside every transaction, which needs no lock and reports its errors to nobody else.
 type unjoined struct {
 	closeRows func() error
 	hasEnded  bool

@@ -28,7 +28,7 @@ func endingIn(text string, hasEscapes bool) string {
 	return ""
 }
 
-// commonCommands need not be complete, because any other only costs an open flag.
+// commonCommands need not be complete. Any other command only makes the branch set and check the open flag.
 var commonCommands = strings.Fields(`SELECT INSERT UPDATE DELETE MERGE WITH SAVEPOINT RELEASE ROLLBACK SET RESET SHOW LOCK CALL DO
 	VALUES TABLE COPY CREATE ALTER DROP TRUNCATE COMMENT GRANT REVOKE REFRESH ANALYZE EXPLAIN NOTIFY LISTEN DECLARE FETCH MOVE CLOSE`)
 
@@ -49,7 +49,7 @@ func resetsAll(text string) bool {
 	return false
 }
 
-// surelyWrites may miss a write. The server is then asked, which costs a round trip.
+// surelyWrites reports whether a text begins with INSERT, UPDATE or DELETE. Only the server can tell of other writes.
 func surelyWrites(text string) bool {
 	word := firstWord(text)
 	return word == "INSERT" || word == "UPDATE" || word == "DELETE"
@@ -66,13 +66,13 @@ func isAboutSavepoint(text string) bool {
 	return (word == "SAVEPOINT" || word == "RELEASE" || word == "ROLLBACK") && !strings.Contains(text, ";")
 }
 
-// looksLikeARead does not see what the functions in a query do.
+// looksLikeARead goes by the first word, so it misses a function that writes.
 func looksLikeARead(text string) bool {
 	word := firstWord(text)
 	return word == "SELECT" || word == "SHOW"
 }
 
-// firstWord is in upper case.
+// firstWord returns the first token in upper case, after any comments and opening parentheses.
 func firstWord(text string) string {
 	word, rest := nextToken(text, false)
 	for word == "(" {
@@ -81,7 +81,7 @@ func firstWord(text string) string {
 	return strings.ToUpper(word)
 }
 
-// mentions takes a word in lower case. It may find that in a name, a string or a comment too.
+// mentions reports whether a text contains a word in any case, even in a name, a string or a comment. word must be in lower case.
 func mentions(text, word string) bool {
 	for at := 0; at+len(word) <= len(text); at++ {
 		if text[at]|' ' == word[0] && strings.EqualFold(text[at:at+len(word)], word) {

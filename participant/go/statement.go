@@ -14,7 +14,7 @@ import (
 	"github.com/go-sql-driver/mysql"
 )
 
-// openRowsWait is how long a statement waits behind rows that nobody reads. They probably belong to its own goroutine.
+// openRowsWait is how long a statement waits for open rows that nobody reads. Its own goroutine has probably left them open.
 const openRowsWait = 2 * time.Second
 
 var errPanicked = errors.New("it panicked")
@@ -73,13 +73,14 @@ func (o origin) start(ctx context.Context, in *scope, how traits, queries ...str
 // A use says what a branch is wanted for. The first one decides how it is opened.
 type use struct {
 	isolation string
-	// next is the text that the caller will send, unless that is only a savepoint of the library.
+	// next is the text that the caller will send. It is empty if that is only a savepoint of the library.
 	next string
 	// taken is the context for the pool's hooks.
 	taken context.Context
 }
 
-// statement waits for connLock on a database's branch, which is opened at its first use.
+// statement takes the connLock of a database's branch, and opens the branch at its first use. After a success, the caller must
+// call leave or end.
 func (s *scope) statement(ctx context.Context, database string, u use) (*statement, *Error) {
 	t, one := s.transaction, &statement{scope: s}
 	var unsent *Error
@@ -159,6 +160,7 @@ func (s *statement) makeReady(u use) *Error {
 	return nil
 }
 
+// lockConn takes connLock. It fails if ctx ends, or if the holder's open rows have not been read for openRowsWait.
 func (b *branch) lockConn(ctx context.Context) *Error {
 	select {
 	case b.connLock <- struct{}{}:
@@ -222,7 +224,7 @@ func (s *statement) run(call func() (isDone bool, err error)) error {
 	return s.err
 }
 
-// keepOpen is called inside run. Like database/sql, it closes the rows when their context ends.
+// keepOpen must be called inside run. It registers closeRows, which runs when the statement or its context ends.
 func (s *statement) keepOpen(closeRows func() error) {
 	s.closeRows = closeRows
 	stop, cancel := context.AfterFunc(s.ctx, func() {

@@ -56,7 +56,7 @@ func (t *transaction) park() *Error {
 	return nil
 }
 
-// unpark returns the parked branches that some work lists.
+// unpark removes and returns those parked branches of a transaction that listing names.
 func unpark(id string, listing *work) (listed []*branch) {
 	parked.Lock()
 	defer parked.Unlock()
@@ -99,7 +99,7 @@ func (t *transaction) commitInTest() *Error {
 	return nil
 }
 
-// endInTest follows the end of a root's own branches.
+// endInTest follows the end of a root's own branches. It rolls back those that are still parked, and ends the key's claim.
 func (t *transaction) endInTest(ctx context.Context) {
 	parked.Lock()
 	left := parked.branches[t.id]

@@ -17,7 +17,7 @@ import (
 	"covenant.example/covenant.git/participant/go/internal/testmode"
 )
 
-// A transaction began here, or is a called service's part of one.
+// A transaction is one run of a block, or a called service's part of its caller's transaction.
 type transaction struct {
 	// The stamp has only its id, until the holder of widening and mu sets the rest.
 	stamp
@@ -35,7 +35,8 @@ type transaction struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	// until is nil while there is no deadline.
-	until    atomic.Pointer[time.Time]
+	until atomic.Pointer[time.Time]
+	// isGlobal is set in a called service, and from the use of a second database, a service, an operation or an event on.
 	isGlobal atomic.Bool
 	// changes grows with all work that no rollback of an innerTx can undo any more.
 	changes atomic.Int64
@@ -59,13 +60,16 @@ type transaction struct {
 
 	// Only the goroutine that ends the transaction uses the rest.
 
-	// isHandedOver says that Execute may have been sent, or the receipt may have left. From then on no prepared branch is touched.
-	isHandedOver         bool
+	// isHandedOver says that Execute may have been sent, or the receipt may have left. While it is set, this process must not
+	// roll back a prepared branch.
+	isHandedOver bool
+	// hasKey says that this run has claimed its key.
 	hasKey, hasCommitted bool
 	// endClaim is set for a key in test mode.
 	endClaim func(hasCommitted bool)
 	// sent has the participants that Execute named. It is empty if no send can have run.
-	sent     []string
+	sent []string
+	// namesLog says that Execute had a list of branches, so that only an answer from the log in the stamp counts.
 	namesLog bool
 	pending  []string
 }
@@ -108,7 +112,7 @@ func (t *transaction) interruption(cause error) *Error {
 	return nil
 }
 
-// locked runs a change if the transaction can go on. If the change fails, the transaction cannot commit without it.
+// locked runs a change with mu, if the transaction can go on. An error of the change fails the transaction.
 func (t *transaction) locked(change func() *Error) *Error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -125,7 +129,7 @@ func (t *transaction) goesOn() *Error {
 	return t.locked(func() *Error { return nil })
 }
 
-// leave ends something that counts as running.
+// leave ends a statement or a step of a child that was counted in running.
 func (t *transaction) leave() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -134,6 +138,8 @@ func (t *transaction) leave() {
 
 // A partial effect weighs most, and then any other misuse. A deadlock comes next, because it may have caused the others.
 const (
+	// The weights decide which of several failures is reported. A partial effect weighs most, and then any other misuse. A
+	// deadlock comes next, because it may have caused the remaining failures.
 	weightOfNone = iota
 	weightOfOthers
 	weightOfDeadlock
@@ -155,7 +161,7 @@ func weight(failure *Error) int {
 	return weightOfOthers
 }
 
-// fail returns err. The first failure counts, unless a later one weighs more.
+// fail keeps the transaction from committing, and returns err. The first failure is kept, unless a later one weighs more.
 func (t *transaction) fail(err *Error) *Error {
 	err = err.of(t.id)
 	t.mu.Lock()
@@ -166,7 +172,8 @@ func (t *transaction) fail(err *Error) *Error {
 	return err
 }
 
-// partialEffect is a copy of the failure, if a part of the work has taken effect. The rollback may be the first to find that.
+// partialEffect returns a copy of the failure if a part of the work may have taken effect, and else nil. The rollback may be the
+// first to find such a failure.
 func (t *transaction) partialEffect() *Error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

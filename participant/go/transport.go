@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// maxTrailingSpace and trailingSpaceWait bound the look at what follows the value that a decoder has read.
+	// maxTrailingSpace and trailingSpaceWait bound how much Close reads, and for how long, to see that only white space was left.
 	maxTrailingSpace  = 512
 	trailingSpaceWait = time.Second
 )
@@ -86,7 +86,7 @@ func watch(response *http.Response, c *call, cancel context.CancelFunc, isHead b
 	return response, nil
 }
 
-// A callBody ends its call when it ends.
+// A callBody is the body of a service's response. Its call is accepted if it is read to its end, and otherwise dropped.
 type callBody struct {
 	inner    io.ReadCloser
 	call     *call
@@ -117,7 +117,7 @@ func (b *callBody) Read(buffer []byte) (int, error) {
 	return count, b.end(err)
 }
 
-// end returns the error for the reader.
+// end accepts the call after io.EOF, and drops it after any other error. It returns the error for the reader.
 func (b *callBody) end(err error) error {
 	if b.hasEnded = true; err != io.EOF {
 		b.call.drop(b.receipts, nil)

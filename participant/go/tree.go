@@ -20,12 +20,12 @@ const (
 // A tree records what a scope, its committed children and its accepted calls have used. No decision depends on it.
 type tree struct {
 	own *covenantv1.TreeNode
-	// below has depths that count from own.
+	// below has the descendants in preorder, with depths that count from own. omitted counts those that did not fit.
 	below   []*covenantv1.TreeNode
 	omitted uint32
 }
 
-// nodeName cuts a name at the end of a character. A message with invalid UTF-8 could not be encoded.
+// nodeName shortens a name to maxNameBytes of valid UTF-8, because protobuf encodes no other string.
 func nodeName(name string) string {
 	name = strings.ToValidUTF8(name, "\uFFFD")
 	return strings.ToValidUTF8(name[:min(len(name), maxNameBytes)], "")

@@ -13,6 +13,7 @@ import (
 
 // work gathers what a commit or a receipt names: the prepared branches, the other operations and the events.
 type work struct {
+	// numbers has, by database, the sorted numbers of the branches that called services have prepared.
 	numbers    map[string][]string
 	operations map[string][]byte
 	events     []*covenantv1.Event
@@ -85,7 +86,7 @@ func (w *work) remove(part *work) {
 	w.events = slices.DeleteFunc(w.events, func(event *covenantv1.Event) bool { return slices.Contains(part.events, event) })
 }
 
-// branches is the operation for each participant, with the transaction's own prepared branches added to the lists.
+// branches returns the operation for each participant. That of a database is the list of its prepared branches, including own.
 // The first list ends with treeText, if there is room for it.
 func (w *work) branches(whole stamp, own []*branch, treeText string) (map[string][]byte, error) {
 	numbers := maps.Clone(w.numbers)
@@ -115,7 +116,7 @@ func (w *work) branches(whole stamp, own []*branch, treeText string) (map[string
 	return all, nil
 }
 
-// attachKey appends the key to its database's list. A tree gives way if the lists have no room for both.
+// attachKey appends the key to its database's list. The tree is left out if the lists have no room for both.
 func attachKey(operations map[string][]byte, database, key string) {
 	treeWord, end := []byte(" tree:"), " key:"+base64.RawURLEncoding.EncodeToString([]byte(key))
 	lists, size := maps.Clone(operations), len(treeWord)+len(end)
@@ -137,7 +138,8 @@ func attachKey(operations map[string][]byte, database, key string) {
 	}
 }
 
-// askForEarlyAnswer lets the agents answer before they have read the proofs, if the lists have room for that word.
+// askForEarlyAnswer ends each list with the word "early", if there is room. An agent may then answer as soon as its database has
+// committed, and read the proof later (A24).
 func askForEarlyAnswer(operations map[string][]byte) {
 	lists, size := make(map[string][]byte, len(operations)), 0
 	for name, list := range operations {
