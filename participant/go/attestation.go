@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"time"
@@ -68,21 +67,13 @@ func writeAttestation(askedMs int64, role, row string) string {
 
 // attachAttestations puts each branch's attestation before the word "early" in its list, if the lists have room for all.
 func attachAttestations(operations map[string][]byte, own []*branch) {
-	lists, size := map[string][]byte{}, 0
+	lists := map[string][]byte{}
 	for _, b := range own {
 		if list, isEarly := bytes.CutSuffix(operations[b.name], []byte(" early")); isEarly && b.attestation != "" {
 			lists[b.name] = slices.Concat(list, []byte(" "+b.attestation+" early"))
-			size += len(" ") + len(b.attestation)
 		}
 	}
-	for _, operation := range operations {
-		if bytes.HasPrefix(operation, []byte(listPrefix)) {
-			size += len(operation)
-		}
-	}
-	if size <= maxListsBytes {
-		maps.Copy(operations, lists)
-	}
+	extendIfAllFit(operations, lists)
 }
 
 // prepareAttested prepares the branch and reads its attestation in one round trip. With another driver than pgx, which would need

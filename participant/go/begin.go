@@ -125,10 +125,7 @@ func (i *innerTx) admit(b *branch, query string) *Error {
 }
 
 func (i *innerTx) commit() error {
-	if err := i.end(false); err != nil {
-		return err
-	}
-	return nil
+	return i.end(false).orNil()
 }
 
 // rollBack returns no error, because the work is undone either now or with the whole transaction. GORM would also put such an

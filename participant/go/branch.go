@@ -139,7 +139,7 @@ func (b *branch) open(ctx context.Context, children int, u use) *Error {
 			}
 			return noConnection(b.name, err)
 		}
-		b.told, b.sharing = b.due(), sharing{first: b.pool.hookKeys.frozen(u.taken), early: []pgStatement{}, outsideTx: new(turn)}
+		b.told, b.sharing = b.due(), sharing{first: b.pool.hookKeys.frozen(u.taken), savepoints: map[string]savepoint{}, early: []pgStatement{}, outsideTx: new(turn)}
 		err := b.session.open(ctx, t.limits())
 		for depth := 1; err == nil && depth <= children; depth++ {
 			err = b.savepoint(ctx, savepointAt(depth))

@@ -99,6 +99,14 @@ func (e *Error) of(id string) *Error {
 	return &named
 }
 
+// orNil converts e to an error, which is nil if e is. A plain conversion of a nil pointer would not be nil.
+func (e *Error) orNil() error {
+	if e == nil {
+		return nil
+	}
+	return e
+}
+
 func keyInUse(cause error) *Error {
 	return newError(ErrUnknown, "KEY_IN_USE", "another run holds the key, and may have committed; run again later").from(cause)
 }

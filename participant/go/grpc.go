@@ -106,8 +106,5 @@ func (i ClientInterceptor) Unary(ctx context.Context, method string, request, re
 		c.drop(received.Get(receiptHeader), nil)
 		return err
 	}
-	if failure := c.accept(received.Get(receiptHeader)); failure != nil {
-		return failure
-	}
-	return nil
+	return c.accept(received.Get(receiptHeader)).orNil()
 }

@@ -356,9 +356,6 @@ func (b *branch) followSavepoint(own *seat, text string) {
 
 // noteSavepoint records a savepoint. own is nil for that of a child, whose abort undoes the changes of all seats.
 func (s *sharing) noteSavepoint(name string, own *seat) {
-	if s.savepoints == nil {
-		s.savepoints = map[string]savepoint{}
-	}
 	s.savepoints[name] = savepoint{own, s.count, s.base != nil}
 }
 

@@ -197,10 +197,7 @@ func add(ctx context.Context, change func(*scope) error) error {
 			return nil
 		})
 	}
-	if err != nil {
-		return err
-	}
-	return nil
+	return err.orNil()
 }
 
 // TransactionID is the id of the transaction in ctx, as operators see it. It is empty if there is none.

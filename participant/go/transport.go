@@ -2,6 +2,7 @@ package covenant
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -31,10 +32,7 @@ type Transport struct {
 
 // RoundTrip implements [http.RoundTripper].
 func (tr *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
-	base := tr.Base
-	if base == nil {
-		base = http.DefaultTransport
-	}
+	base := cmp.Or(tr.Base, http.DefaultTransport)
 	s, failure := scopeOfCall(request.Context(), tr.AllowOutside)
 	if s == nil && failure == nil {
 		return base.RoundTrip(request)
@@ -150,10 +148,7 @@ func (b *callBody) endEarly() error {
 		defer time.AfterFunc(trailingSpaceWait, b.cancel).Stop()
 		rest, err := io.ReadAll(io.LimitReader(b.inner, maxTrailingSpace))
 		if err == nil && len(rest) < maxTrailingSpace && len(bytes.TrimSpace(rest)) == 0 {
-			if failure := b.call.accept(b.receipts); failure != nil {
-				return failure
-			}
-			return nil
+			return b.call.accept(b.receipts).orNil()
 		}
 	}
 	// The application has seen a success and no error, so it probably counts on the service's work.

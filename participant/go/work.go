@@ -141,7 +141,7 @@ func attachKey(operations map[string][]byte, database, key string) {
 // askForEarlyAnswer ends each list with the word "early", if there is room. An agent may then answer as soon as its database has
 // committed, and read the proof later (A24).
 func askForEarlyAnswer(operations map[string][]byte) {
-	lists, size := make(map[string][]byte, len(operations)), 0
+	lists := map[string][]byte{}
 	for name, list := range operations {
 		if !bytes.HasPrefix(list, []byte(listPrefix)) {
 			continue
@@ -151,10 +151,20 @@ func askForEarlyAnswer(operations map[string][]byte) {
 			end = " early"
 		}
 		lists[name] = append(slices.Clip(list), end...)
-		size += len(lists[name])
+	}
+	extendIfAllFit(operations, lists)
+}
+
+// extendIfAllFit replaces lists by longer ones, unless the lists together would then exceed their limit.
+func extendIfAllFit(operations, longer map[string][]byte) {
+	size := 0
+	for name, operation := range operations {
+		if bytes.HasPrefix(operation, []byte(listPrefix)) {
+			size += max(len(operation), len(longer[name]))
+		}
 	}
 	if size <= maxListsBytes {
-		maps.Copy(operations, lists)
+		maps.Copy(operations, longer)
 	}
 }
 

@@ -66,8 +66,8 @@ func parseTargets(endpoint string) (targets []string, scheme string, err error) 
 
 // withoutLogin drops all that may be a part of a password, which a malformed address may have anywhere before its last @.
 func withoutLogin(endpoint string) string {
-	if at := strings.LastIndex(endpoint, "@"); at >= 0 {
-		endpoint = "***" + endpoint[at:]
+	if _, rest, ok := strings.CutLast(endpoint, "@"); ok {
+		endpoint = "***@" + rest
 	}
 	endpoint, _, _ = strings.Cut(endpoint, "?")
 	return endpoint
