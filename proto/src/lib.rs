@@ -11,6 +11,7 @@ pub mod codec;
 pub mod events;
 pub mod frames;
 mod lists;
+pub mod sentences;
 
 /// All files with their imports as an encoded `google.protobuf.FileDescriptorSet`, for server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -77,11 +77,11 @@ func (Settlement) EnumDescriptor() ([]byte, []int) {
 	return file_covenant_v1_loss_proto_rawDescGZIP(), []int{0}
 }
 
-// A committed transaction that one database lacks or may lack, a span of time in which it may lack some that cannot be
+// A committed transaction that one database lacks or may lack, a time range in which it may lack some that cannot be
 // named, or an earlier log that the coordinator lacks.
 type Loss struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The transaction's id, or a name for the span or the log.
+	// The transaction's id, or a name for the range or the log.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The database that lacks it; empty for a log.
 	Database string `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
@@ -89,9 +89,9 @@ type Loss struct {
 	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	// The database in which the key was claimed.
 	KeyDatabase string `protobuf:"bytes,4,opt,name=key_database,json=keyDatabase,proto3" json:"key_database,omitempty"`
-	// When the transaction was decided, or when the span begins; absent if a span's beginning is not known.
+	// When the transaction was decided, or when the range begins; absent if a range's beginning is not known.
 	Time *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
-	// When the span or the log ends, or the deadline of a transaction that may be lost; absent for one that is lost.
+	// When the range or the log ends, or the deadline of a transaction that may be lost; absent for one that is lost.
 	Until *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=until,proto3" json:"until,omitempty"`
 	// All participants in which the transaction had to commit, sorted. If `until` is set, the databases that it was compared
 	// with.
@@ -316,7 +316,7 @@ type SettleLossesRequest struct {
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	// A dry run: only report whether the command is allowed.
 	ValidateOnly bool `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
-	// The ids of 1 to 500 transactions or spans. Each is settled in all databases that lack it.
+	// The ids of 1 to 500 transactions or ranges. Each is settled in all databases that lack it.
 	Ids []string `protobuf:"bytes,4,rep,name=ids,proto3" json:"ids,omitempty"`
 	// What was done; required.
 	Settlement Settlement `protobuf:"varint,5,opt,name=settlement,proto3,enum=covenant.v1.Settlement" json:"settlement,omitempty"`

@@ -1,7 +1,9 @@
-//! Decides when an agent may vote on a library's word, without a look of its own (A26).
+//! Decides when an agent may vote on a library's word (A26). Otherwise it *looks*: it queries the database for the
+//! branch.
 //!
-//! The round trip that prepares a branch also reads what the look would find. The library sends a digest of that, and
-//! the agent computes the one that its own server would give. Whatever is not accepted here only leads to the look.
+//! The round trip that prepares a branch also reads what that query would find. The library sends a digest of that, and
+//! the agent computes the one that its own server would give. Whatever is not accepted here only leads to the look, and
+//! never to a NO.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -26,37 +28,38 @@ const MAX_UNCONFIRMED_MS: Millis = 250;
 /// Both sides round the coordinator's time down twice.
 const ROUNDING_MS: Millis = 2;
 
-/// Begins the word, which stands right before the wish for an early answer.
-const MARK: &str = " attest:";
+/// Begins an attestation in a list of branches. It stands right before the wish for an early answer.
+const WORD: &str = " attest:";
 
 /// What a library has read right after it prepared a branch.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Attestation {
+    /// The coordinator's time before the prepare was sent, so the reading is no older than this.
     asked: UnixMillis,
     digest: Tag,
 }
 
 impl Attestation {
-    /// `asked` is the coordinator's time before the prepare was sent. `role` may finish the branch, and `row` is the
-    /// server's answer.
+    /// `asked` is the coordinator's time before the prepare was sent. `role` is the OID of the agent's role, which the
+    /// library has found able to finish the branch. `row` is what it has read, in the form of [`row`].
     #[must_use]
     pub fn new(asked: UnixMillis, role: u32, row: &str) -> Self {
         let digest = Tag::of(&format!("{role} {row}"));
         Self { asked, digest }
     }
 
-    /// Adds it to a list that asks for an early answer. Any other list has no room for it.
+    /// Adds it to a list of branches that asks for an early answer. Any other list is returned unchanged.
     #[must_use]
     pub fn add_to(self, list: &str) -> String {
-        let add = |list| format!("{list}{MARK}{}.{}{}", self.asked, self.digest, xa::EARLY_MARK);
-        list.strip_suffix(xa::EARLY_MARK).map_or_else(|| list.into(), add)
+        let add = |list| format!("{list}{WORD}{}.{}{}", self.asked, self.digest, xa::EARLY_WORD);
+        list.strip_suffix(xa::EARLY_WORD).map_or_else(|| list.into(), add)
     }
 
     /// The one at the end of a list, if it has a valid one.
     #[must_use]
     pub fn read(operation: &[u8]) -> Option<Self> {
-        let list = str::from_utf8(operation).ok()?.strip_suffix(xa::EARLY_MARK)?;
-        let (asked, digest) = list.rsplit_once(MARK)?.1.split_once('.')?;
+        let list = str::from_utf8(operation).ok()?.strip_suffix(xa::EARLY_WORD)?;
+        let (asked, digest) = list.rsplit_once(WORD)?.1.split_once('.')?;
         Some(Self {
             asked: xa::millis(asked)?,
             digest: Tag::parse(digest)?,
@@ -64,7 +67,8 @@ impl Attestation {
     }
 }
 
-/// What a server answers when a library asks it. `server` names its start and the database.
+/// The text that a library reads if the agent's row has these values. `server` names the server's start and the
+/// database.
 #[must_use]
 pub fn row(incarnation: Incarnation, position: Lsn, low_water: Floor, server: &str) -> String {
     let (Incarnation { counter, bits }, low) = (incarnation, low_water);
@@ -90,9 +94,11 @@ pub struct Judge {
     max_age: Millis,
     role: u32,
     server: String,
-    /// The coordinator's time, and when the agent asked for it. An age from these is never too low.
+    /// A reading of the coordinator's clock, and the agent's time when it asked for it. The reading was taken later
+    /// than that, so an age that is computed from the pair is never too low.
     clock: Option<(UnixMillis, Millis)>,
-    /// For each COMMIT without an acknowledgement, the time from which it casts doubt.
+    /// For each COMMIT that is not acknowledged, the time from which it makes the agent look: the database may have
+    /// gone back.
     unconfirmed: BTreeMap<Xid, Millis>,
 }
 
@@ -125,7 +131,8 @@ impl Judge {
         self.unconfirmed.entry(xid).or_insert(now + MAX_UNCONFIRMED_MS);
     }
 
-    /// Notes a message of the agent's machine.
+    /// Notes a message to the coordinator. An acknowledgement ends the doubt about its commit, and LOST_STATE begins it
+    /// at once.
     pub fn note_sent(&mut self, message: &ToCoordinator) {
         match message {
             ToCoordinator::Ack(xid) | ToCoordinator::ForgetAck(xid) => drop(self.unconfirmed.remove(xid)),
@@ -134,8 +141,8 @@ impl Judge {
         }
     }
 
-    /// Whether these branches count as prepared, in a database that has not gone back, by a role that the agent may
-    /// become.
+    /// Succeeds if the agent may take these branches as prepared, in a database that has not gone back, by a role for
+    /// which it may finish them. `stored` is what the agent has last written into its row.
     ///
     /// # Errors
     /// If only a look can tell.

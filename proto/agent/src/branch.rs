@@ -17,10 +17,12 @@ pub struct BranchId {
     pub number: u64,
 }
 
-/// What an agent stores in its database for one coordinator log. Both marks only rise.
+/// What an agent stores in its database for one coordinator log. A *mark* is a place in the order of that log's
+/// attempts. Both only rise, unless the database is restored.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Marks {
-    /// The low-water mark. The proofs of attempts below it may have been deleted.
+    /// The database has every commit below it, or the coordinator has listed the loss. Their proofs may have been
+    /// deleted.
     pub low_water: Floor,
     /// A mark above every attempt that was acknowledged. Hello reports it, so that a database that was restored from an
     /// old copy is refused.

@@ -40,7 +40,8 @@ pub enum Event {
     Forget(Xid),
     /// The coordinator sent this low-water mark, or the database has stored it.
     LowWater(Floor),
-    /// The holder of the branch's receipt has dropped it, so no commit will ever name it.
+    /// The application has dropped the receipt with which a called service named this branch, so no commit will ever
+    /// name it.
     Dropped(BranchId),
     /// It is time to look for branches that are past their deadline, and to delete proofs. This is the wall clock.
     Sweep(UnixMillis),
@@ -76,9 +77,11 @@ pub enum Request {
     Finish(Decision, Vec<BranchId>),
     /// Read these branches' proofs and their log's marks, in one snapshot that begins after this request. Gives [`Answer::Proofs`].
     ReadProofs(Lineage, Vec<BranchId>),
-    /// Raise a log's `promised` mark durably. It must fail if a later start of this agent has raised the stored incarnation.
-    /// After it loses its database connection, the driver must send a new Hello with freshly read marks before it writes.
-    /// Otherwise this would erase the evidence that the database was restored.
+    /// Raise a log's `promised` mark durably. It must fail if another start of the agent has taken over its row. Gives
+    /// [`Answer::Done`].
+    ///
+    /// After it loses its database connection, the driver must send a new Hello with freshly read marks before it
+    /// writes. Otherwise this would erase the evidence that the database was restored.
     Promise(Lineage, Floor),
     /// Raise a log's low-water mark and delete these proofs. The mark must be durable no later than the deletion.
     /// Gives [`Answer::Done`], or [`Answer::Proofs`] with those that were kept because their transaction is unfinished.
@@ -87,11 +90,12 @@ pub enum Request {
     Scan(UnixMillis),
     /// Ask the coordinator about the branch's id, with its `created`. Gives [`Answer::Verdict`].
     LookUp(BranchId),
-    /// Ask in the same way, but first have an undecided id aborted or fenced. Gives [`Answer::Verdict`].
+    /// Ask in the same way, but first have an undecided id aborted, or *fenced*: stored as aborted although it never
+    /// ran. Gives [`Answer::Verdict`].
     Fence(BranchId),
 }
 
-/// How a request ended.
+/// How a request ended. An answer of another kind than its request names counts as [`Answer::Failed`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Answer {
     /// The statement returned.

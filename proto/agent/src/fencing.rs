@@ -1,7 +1,7 @@
 //! Decides when the coordinator ends a transaction because an agent has found one of its branches (A9, A13, A14).
 //!
-//! A branch is rolled back only after a durable decision. Without one, its id is fenced first, so a wrong claim can at
-//! worst abort a transaction.
+//! A branch is rolled back only after a durable decision. Without one, its id is first *fenced*: an ABORT is stored for
+//! it, so that a late request cannot commit it. So a wrong claim can at worst abort a transaction.
 
 use alloc::collections::{BTreeSet, VecDeque};
 
@@ -36,13 +36,13 @@ pub fn may_fence(machine: &Coordinator, uptime: Millis, name: &Name, branch: &Br
 pub enum Leftover {
     /// It tells the agent to roll the branch back.
     Release,
-    /// It fences the id. The agent's next report then leads to a release.
+    /// It stores an ABORT for the id. The agent's next report then leads to a release.
     Fence,
     /// It does nothing.
     Keep,
 }
 
-/// The transactions whose roots have said that they will never call Execute.
+/// The transactions that their applications have given up without asking for a commit. It is kept only in memory.
 #[derive(Clone, Debug, Default)]
 pub struct Abandoned {
     ids: BTreeSet<TransactionId>,
@@ -64,7 +64,8 @@ impl Abandoned {
         self.ids.contains(id)
     }
 
-    /// Judges a branch of the database `name` by the view of its transaction, `uptime` after the coordinator's start.
+    /// Judges a branch of the database `name` that is prepared and not yet overdue. `view` is that of its transaction,
+    /// and `uptime` is the time since the coordinator's start.
     #[must_use]
     pub fn judge(
         &self,

@@ -82,15 +82,16 @@ pub trait Sources<E> {
 pub enum Found {
     /// It has every commit that it acknowledged, or the coordinator's list explains the rest.
     Accounted,
-    /// The coordinator is too old to list its commits. The database has the newest one.
+    /// It has the newest commit that it acknowledged, or another database holds the name. No more is known.
     HasNewest,
     /// It must not be used before an operator has accepted it.
     OldCopy,
 }
 
 impl Found {
-    /// The mark for Hello. The stored one runs ahead in steps, so an old copy may have it, and a replica that lost
-    /// nothing else may not.
+    /// The `promised` mark for Hello, which the coordinator refuses unless it is above the `acknowledged` attempt. The
+    /// `stored` mark alone would mislead: it is raised ahead in steps, so an old copy may have it, and a replica with
+    /// all commits may not.
     #[must_use]
     pub fn promised(self, stored: Floor, acknowledged: Option<Xid>) -> Floor {
         match (self, acknowledged) {
@@ -122,7 +123,8 @@ impl Inventory<'_> {
         self.take_noting(sources, &mut Vec::new()).await
     }
 
-    /// As [`Inventory::take`]. `proven` gets the proofs on which the result rests.
+    /// As [`Inventory::take`]. It adds the proofs that it has found to `proven`, so that they can be checked again
+    /// later.
     pub(crate) async fn take_noting<E>(
         &self,
         sources: &mut impl Sources<E>,

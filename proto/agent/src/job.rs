@@ -1,6 +1,7 @@
 //! The steps of voting for branches and of finishing them.
 //!
-//! A job acknowledges a commit only after it has read the proofs, or a stored mark that explains their absence.
+//! A job acknowledges a commit only after it has read the proofs, or a stored mark that explains their absence. Each
+//! step reads only the answer to its own request, and each ending carries all that the machine needs to act on it.
 
 use alloc::vec::Vec;
 
@@ -23,14 +24,19 @@ pub(crate) enum Goal {
 /// The request that a job makes next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Step {
-    Verify,
-    /// A branch is not prepared, and only its proof tells whether somebody has committed it.
-    ExplainMissing,
+    /// Look for the branches among the prepared transactions, to vote on this attempt.
+    Verify(Xid),
+    /// A branch is not prepared, so the vote is NO. Its proof tells whether somebody has committed it.
+    ExplainMissing(Xid),
+    /// Ask the coordinator what was decided.
     LookUp,
+    /// The same, but have the transaction aborted if it is undecided.
     Fence,
     Finish(Goal),
+    /// Check that the branches are no longer prepared, because the database's OK is no evidence.
     CheckGone(Goal),
     ReadProofs(Goal),
+    /// Raise the stored `promised` mark above this attempt, which must come before its acknowledgement.
     Promise(Xid),
 }
 
@@ -40,7 +46,7 @@ pub(crate) enum Next {
     AfterPause(Step),
     /// The job ends, and the next COMMIT or sweep starts it again. Continuing it later could overrule an operator.
     Failed,
-    Voted(Vote),
+    Voted(Xid, Vote),
     Undecided(Undecided),
     Committed(Xid),
     /// Somebody rolled back a branch of this attempt, or the database lost it.
@@ -63,12 +69,12 @@ impl Job {
     pub(crate) fn request(&self) -> Request {
         let (first, all) = (&self.branches[0], self.branches.clone());
         match self.step {
-            Step::Verify | Step::CheckGone(_) => Request::ListPrepared(all),
+            Step::Verify(_) | Step::CheckGone(_) => Request::ListPrepared(all),
             Step::LookUp => Request::LookUp(first.clone()),
             Step::Fence => Request::Fence(first.clone()),
             Step::Finish(Goal::Commit(_)) => Request::Finish(Decision::Commit, all),
             Step::Finish(Goal::Rollback) => Request::Finish(Decision::Abort, all),
-            Step::ExplainMissing | Step::ReadProofs(_) => Request::ReadProofs(first.log, all),
+            Step::ExplainMissing(_) | Step::ReadProofs(_) => Request::ReadProofs(first.log, all),
             Step::Promise(xid) => {
                 let (counter, seq) = (xid.incarnation.counter, xid.seq + ATTEMPTS_PER_PROMISE);
                 Request::Promise(xid.lineage, Floor { counter, seq })
@@ -76,40 +82,40 @@ impl Job {
         }
     }
 
+    /// What follows from the answer to [`Job::request`].
     pub(crate) fn next(&self, answer: Answer) -> Next {
         match (self.step, answer) {
-            (Step::Verify, Answer::Failed) => Next::AfterPause(Step::Verify),
-            (Step::ExplainMissing, Answer::Proofs { found, .. }) if found.is_empty() => no(
-                "BRANCH_MISSING",
-                "a branch is neither prepared nor committed in the agent's database",
-            ),
-            (Step::ExplainMissing, Answer::Proofs { .. } | Answer::Failed) => no(
-                "BRANCH_NOT_PREPARED",
-                "a branch is not prepared in the agent's database, and may have been committed",
-            ),
-            (_, Answer::Failed) => Next::Failed,
-            (Step::Verify, Answer::Prepared { found, may_finish }) => self.verified(&found, may_finish),
-            (step @ (Step::LookUp | Step::Fence), Answer::Verdict(verdict)) => match verdict {
+            (Step::Verify(xid), Answer::Prepared { found, may_finish }) => {
+                self.verified(xid, &found, may_finish)
+            }
+            (Step::Verify(_), _) => Next::AfterPause(self.step),
+            (Step::ExplainMissing(xid), Answer::Proofs { found, .. }) if found.is_empty() => {
+                let detail = "a branch is neither prepared nor committed in the agent's database";
+                no(xid, "BRANCH_MISSING", detail)
+            }
+            (Step::ExplainMissing(xid), _) => {
+                let detail = "a branch is not prepared in the agent's database, and may have been committed";
+                no(xid, "BRANCH_NOT_PREPARED", detail)
+            }
+            (Step::LookUp | Step::Fence, Answer::Verdict(verdict)) => match verdict {
                 Verdict::Commit(xid) => Next::Now(Step::Finish(Goal::Commit(xid))),
                 Verdict::Rollback => Next::Now(Step::Finish(Goal::Rollback)),
-                Verdict::InProgress => Next::AfterPause(step),
+                Verdict::InProgress => Next::AfterPause(self.step),
                 Verdict::Undecided(why) => Next::Undecided(why),
             },
             (Step::Finish(goal), Answer::Done) => Next::Now(Step::CheckGone(goal)),
             // A missing proof means something only once the branch is gone: another session may be committing it now.
-            (Step::CheckGone(goal), Answer::Prepared { found, .. }) if found.is_empty() => {
-                Next::Now(Step::ReadProofs(goal))
-            }
-            (Step::CheckGone(goal), Answer::Prepared { .. }) => Next::AfterPause(Step::Finish(goal)),
-            (Step::ReadProofs(Goal::Commit(xid)), Answer::Proofs { found, marks }) => {
-                self.proven(xid, &found, marks)
-            }
-            (Step::ReadProofs(Goal::Rollback), Answer::Proofs { found, .. }) if found.is_empty() => {
-                Next::RolledBack
-            }
-            (Step::ReadProofs(Goal::Rollback), Answer::Proofs { .. }) => Next::Mismatch,
+            (Step::CheckGone(goal), Answer::Prepared { found, .. }) => match found.is_empty() {
+                true => Next::Now(Step::ReadProofs(goal)),
+                false => Next::AfterPause(Step::Finish(goal)),
+            },
+            (Step::ReadProofs(goal), Answer::Proofs { found, marks }) => match goal {
+                Goal::Commit(xid) => self.proven(xid, &found, marks),
+                Goal::Rollback if found.is_empty() => Next::RolledBack,
+                Goal::Rollback => Next::Mismatch,
+            },
             (Step::Promise(xid), Answer::Done) => Next::Committed(xid),
-            (step, answer) => unreachable!("the driver answered {step:?} with {answer:?}"),
+            _ => Next::Failed,
         }
     }
 
@@ -118,14 +124,14 @@ impl Job {
         missing.cloned().collect()
     }
 
-    fn verified(&self, found: &[BranchId], may_finish: bool) -> Next {
+    fn verified(&self, xid: Xid, found: &[BranchId], may_finish: bool) -> Next {
         if !self.missing(found).is_empty() {
-            Next::Now(Step::ExplainMissing)
+            Next::Now(Step::ExplainMissing(xid))
         } else if !may_finish {
             let detail = "the agent's login may not finish a branch that this role prepared";
-            no("BRANCH_NOT_ALLOWED", detail)
+            no(xid, "BRANCH_NOT_ALLOWED", detail)
         } else {
-            Next::Voted(Vote::Yes)
+            Next::Voted(xid, Vote::Yes)
         }
     }
 
@@ -142,6 +148,6 @@ impl Job {
     }
 }
 
-fn no(code: &str, detail: &str) -> Next {
-    Next::Voted(Vote::No(NoReason::new(code, detail)))
+fn no(xid: Xid, code: &str, detail: &str) -> Next {
+    Next::Voted(xid, Vote::No(NoReason::new(code, detail)))
 }

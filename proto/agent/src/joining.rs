@@ -1,6 +1,9 @@
-//! Decides whether an agent may begin a session, and what its Hello promises (A12, A13, A15, A23).
+//! Decides whether an agent may begin a session, and what its first message, Hello, promises (A12, A13, A15, A23).
 //!
 //! No mark is raised before the coordinator has admitted the database, so an old copy keeps the evidence against it.
+//! Each start of an agent stores a new *incarnation* in its row of the database, and only that start may raise the
+//! marks.
+//!
 //! Each `await` is one read or write of the driver. The simulation lets anything happen between two of them.
 
 use alloc::vec::Vec;
@@ -55,18 +58,27 @@ pub trait Steps<E>: Sources<E> {
     fn row(&mut self) -> impl Pending<Option<Row>, E>;
     /// Says whether any agent has a row. None has before the first start, and while a dump is being loaded.
     fn has_any_row(&mut self) -> impl Pending<bool, E>;
-    /// Stores an incarnation with this counter and new random bits, if the row's is still that of `last`.
+    /// Stores an incarnation with this counter and new random bits, unless the row has changed since `last` was read.
+    /// It returns that incarnation in either case, so the caller must read the row again.
     fn raise(&mut self, last: Option<Row>, counter: u64) -> impl Pending<Incarnation, E>;
-    /// Reports what the database remembers of other logs. Gives the coordinator's start, unless it is too old to name partners.
+    /// Reports what the database remembers of other logs. `is_first` says that it has no marks of this one. Gives the
+    /// incarnation of the coordinator that took the report, or `None` for a coordinator before 0.1.5.
     fn report_other_logs(&mut self, is_first: bool) -> impl Pending<Option<Incarnation>, E>;
-    /// Says Hello, and waits until the log has welcomed the agent. Gives the coordinator's start.
+    /// Says Hello, and waits until the coordinator has welcomed the agent to this log. Gives the coordinator's
+    /// incarnation.
     fn hello(&mut self, hello: Hello) -> impl Pending<Incarnation, E>;
-    /// Reads the row's coverage, and the proofs of this log whose deadline has not passed.
+    /// Reads the stored coverage, and this log's proofs whose deadline has not passed, which no sweep would find yet.
     fn leftovers(&mut self) -> impl Pending<(Coverage, Vec<BranchId>), E>;
 }
 
-/// A database's identity and low-water mark, and the highest attempt that the coordinator expects of it.
-type Compared = (Lineage, Floor, Option<Xid>);
+/// A database that an inventory has found to be an old copy. It is not compared again for a while, unless this changes.
+#[derive(Clone, Copy, PartialEq, Debug)]
+struct OldCopy {
+    identity: Lineage,
+    low_water: Floor,
+    /// The highest attempt that the coordinator expected of it.
+    acknowledged: Option<Xid>,
+}
 
 /// What an agent remembers from one session to the next.
 #[derive(Clone, Debug, Default)]
@@ -74,14 +86,14 @@ pub struct Joining {
     /// The incarnation that this process stored, until it finds that another agent has replaced it.
     own: Option<Incarnation>,
     /// What the last inventory found to be an old copy, and when.
-    old_copy: Option<(Compared, Millis)>,
+    old_copy: Option<(OldCopy, Millis)>,
     /// Whether another agent had the name at the last attempt that reached the coordinator.
     has_stood_by: bool,
     /// Whether its last Hello got no Welcome.
     was_turned_away: bool,
-    /// Counts the Hellos.
+    /// How many Hellos it has sent. The number lets the coordinator tell a late one from the newest.
     connections: u64,
-    /// The highest position that a session has seen, and its log.
+    /// The highest position that a session has seen, and its log. Hello reports it even if it was never stored.
     seen: Option<(Lineage, Lsn)>,
 }
 
@@ -175,7 +187,8 @@ impl Joining {
         Ok(progress)
     }
 
-    /// The row, if this process may go on with its incarnation.
+    /// The row, if it still has this process's incarnation and that may be used again. Otherwise a new one must be
+    /// stored.
     fn own_row(&mut self, log: &Log, holder: Holder, last: Option<Row>) -> Result<Option<Row>, Stop> {
         // A dump has the incarnation of its time, and the coordinator would take that for a second copy of the database.
         // After a dump, another agent may also have joined with this one's counter.
@@ -208,6 +221,7 @@ impl Joining {
         Ok(holder)
     }
 
+    /// Takes an inventory, and returns its result with the proofs that it has found.
     async fn compare<E>(
         &mut self,
         log: &Log,
@@ -215,7 +229,12 @@ impl Joining {
         low_water: Floor,
         steps: &mut impl Steps<E>,
     ) -> Result<(Found, Vec<(BranchId, Xid)>), E> {
-        let (copy, mut proven) = ((identity, low_water, log.acknowledged), Vec::new());
+        let (acknowledged, mut proven) = (log.acknowledged, Vec::new());
+        let copy = OldCopy {
+            identity,
+            low_water,
+            acknowledged,
+        };
         if (self.old_copy).is_some_and(|(same, at)| same == copy && steps.uptime() < at + INVENTORY_PERIOD_MS)
         {
             return Ok((Found::OldCopy, proven));
@@ -223,7 +242,7 @@ impl Joining {
         let inventory = Inventory {
             log: log.lineage,
             former: &log.former,
-            acknowledged: log.acknowledged,
+            acknowledged,
             low_water,
         };
         let found = inventory.take_noting(steps, &mut proven).await?;

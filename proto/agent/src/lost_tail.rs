@@ -1,7 +1,8 @@
-//! Lets the coordinator learn from an agent that its log was put back from an old copy (A13).
+//! Lets the coordinator learn from an agent that its log was put back from an old copy, and so has lost its tail (A13).
 //!
-//! Records that the coordinator has appended since its start cannot hide such a loss. Other participants do not need
-//! this, because their branches name the start that prepared them (Q4).
+//! An agent stores the highest *position*, or record number, of the log that it has heard of. One beyond the log's end
+//! shows the loss, and records that the coordinator has appended since its start must not hide that. Other participants
+//! do not need this, because their branches name the start that prepared them (Q4).
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use covenant_rules::{Hello, Lsn, Name};
 /// With this header, GetLog asks an agent to show its proofs before its Hello (H13).
 pub const UNCHECKED_HEADER: &str = "covenant-unchecked";
 
-/// The most proofs that it shows in one call.
+/// The most proofs that an agent shows in one call.
 pub const MAX_EXPLAINED: usize = 500;
 
 /// The most names that are remembered although the log does not know them.
@@ -20,9 +21,10 @@ const MAX_UNKNOWN_NAMES: usize = 4_096;
 /// What one start of the coordinator has appended, and which agents cannot have seen any of it.
 #[derive(Clone, Debug, Default)]
 pub struct LostTail {
-    /// `true` for the names that have had a session since this start, and `false` for the other agents.
+    /// `false` for an agent without a session since this start, which cannot have heard of the new records. `true` for
+    /// any name that has had one.
     welcomed: BTreeMap<Name, bool>,
-    /// The end of the log before this start, and its last record since.
+    /// The log's last position before this start, and its last one now. `None` until the first record is appended.
     appended: Option<(Lsn, Lsn)>,
     /// The agents that have shown a proof whose commit the log lacks, and have not been welcomed since (H13).
     unexplained: BTreeSet<Name>,
@@ -47,7 +49,7 @@ impl LostTail {
         self.unexplained.insert(name.clone())
     }
 
-    /// Notes that its Hello has had its effect, even if it was refused.
+    /// Notes that the machine has taken this agent's Hello, and has become SUSPECT if there was such a proof.
     pub fn forget_unexplained_proof(&mut self, name: &Name) {
         self.unexplained.remove(name);
     }

@@ -2,6 +2,7 @@
 //!
 //! Each task has at most one request under way, and every list is bounded by [`Limits`].
 
+use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
@@ -36,20 +37,22 @@ pub struct Agent {
     limits: Limits,
     /// The log of the last session. There is none before the first.
     log: Option<Lineage>,
+    /// The logs from whose backups that one was restored. Their branches are looked up, and never fenced.
     former: Vec<Lineage>,
     /// The highest low-water mark that this log has sent.
     low_water: Floor,
     jobs: BTreeMap<Task, Job>,
-    /// The branches of undecided attempts. This only lets an abort be carried out before the sweep.
+    /// The branches of the attempts that are not decided yet. Losing an entry only leaves an abort to the sweep.
     asked_to_vote: BTreeMap<Xid, Vec<BranchId>>,
-    /// Proofs that can be deleted once the low-water mark has passed their attempt.
+    /// The committed branches whose proofs still exist, each with its attempt. They may go once the low-water mark has
+    /// passed it.
     proven: BTreeMap<BranchId, Xid>,
-    /// The proofs that were read since the driver last asked.
+    /// The proofs that were read since the driver last called [`Agent::take_proven`].
     newly_proven: Noted<Vec<(BranchId, Xid)>>,
     findings: BTreeMap<BranchId, Finding>,
-    /// The time of the scan that is under way.
+    /// The wall clock that the running [`Task::Scan`] was given. There is at most one.
     scanning: Option<UnixMillis>,
-    /// The proofs that are being deleted.
+    /// The proofs that the running [`Task::CleanUp`] was given. It is empty if none runs.
     deleting: Vec<BranchId>,
     effects: Vec<Effect>,
 }
@@ -64,10 +67,7 @@ impl Agent {
         }
     }
 
-    /// Takes one event, and returns what to do.
-    ///
-    /// # Panics
-    /// If the driver answers a request that was not made, or with the wrong kind of answer.
+    /// Takes one event, and returns what to do. It ignores an answer for a job that has no request under way.
     pub fn step(&mut self, event: Event) -> Vec<Effect> {
         match event {
             Event::Welcome { log, former } => self.welcome(log, former),
@@ -82,7 +82,7 @@ impl Agent {
                     self.start(Task::Commit(xid), branches, Step::Finish(Goal::Commit(xid)));
                 }
             }
-            // A5: the message is about one attempt, and its record may not be durable. It is only a reason to ask.
+            // The message is about one attempt, and its record may not be durable. It is only a reason to ask (A5).
             Event::Abort(xid) => self.look_up_branches_of(xid),
             Event::Forget(xid) => self.send(ToCoordinator::ForgetAck(xid)),
             Event::LowWater(mark) => self.low_water = self.low_water.max(mark),
@@ -101,10 +101,7 @@ impl Agent {
                         let kept = BTreeSet::from_iter(found);
                         asked.into_iter().filter(|one| !kept.contains(one)).collect()
                     }
-                    Answer::Failed
-                    | Answer::Prepared { .. }
-                    | Answer::Scanned { .. }
-                    | Answer::Verdict(_) => Vec::new(),
+                    _ => Vec::new(),
                 };
                 for branch in gone {
                     self.proven.remove(&branch);
@@ -165,7 +162,7 @@ impl Agent {
         if self.asked_to_vote.len() < self.limits.max_remembered {
             self.asked_to_vote.insert(xid, branches.clone());
         }
-        self.start(Task::Vote(xid), branches, Step::Verify);
+        self.start(Task::Vote(xid), branches, Step::Verify(xid));
     }
 
     fn vote(&mut self, xid: Xid, vote: Vote) {
@@ -202,14 +199,11 @@ impl Agent {
         }
     }
 
+    /// Starts a job for each overdue branch and each proof that nothing explains, and drops the findings that are gone.
     fn scanned(&mut self, answer: Answer) {
         let scanned_at = self.scanning.take().unwrap_or_default();
         let Answer::Scanned { prepared, committed } = answer else {
-            return assert_eq!(
-                answer,
-                Answer::Failed,
-                "the driver gave the wrong answer to a scan"
-            );
+            return;
         };
         // A proven branch may be prepared again after a failover, so only its proof is skipped.
         let unexplained = committed
@@ -245,6 +239,8 @@ impl Agent {
         }
     }
 
+    /// Starts a job for one branch that no message of the coordinator is about. Without room, a later sweep finds it
+    /// again.
     fn settle(&mut self, branch: BranchId, step: Step) {
         if self.jobs.len() < self.limits.max_jobs.div_ceil(2) {
             self.start(Task::Settle(branch.clone()), Vec::from([branch]), step);
@@ -254,13 +250,12 @@ impl Agent {
     /// A repeated task joins the job that is under way.
     fn start(&mut self, task: Task, branches: Vec<BranchId>, step: Step) {
         if self.jobs.len() < self.limits.max_jobs && !self.jobs.contains_key(&task) {
-            let is_paused = false;
             self.run(
                 task,
                 Job {
                     branches,
                     step,
-                    is_paused,
+                    is_paused: false,
                 },
             );
         }
@@ -282,29 +277,27 @@ impl Agent {
     }
 
     fn advance(&mut self, task: Task, answer: Answer) {
-        let Some(job) = self.jobs.remove(&task).filter(|job| !job.is_paused) else {
-            unreachable!("the driver answered {task:?}, which has no request under way");
+        let Entry::Occupied(entry) = self.jobs.entry(task) else {
+            return;
         };
-        match (job.next(answer), task) {
-            (Next::Now(step), task) => self.run(task, Job { step, ..job }),
-            (Next::Failed, Task::Settle(branch)) => self.find(branch, Finding::Stuck),
-            (Next::Failed, _) => {}
-            (Next::AfterPause(step), task) => {
+        if entry.get().is_paused {
+            return;
+        }
+        let (task, mut job) = entry.remove_entry();
+        // Only a job that settles has no message to answer, and no COMMIT that would start it again.
+        let is_settling = matches!(task, Task::Settle(_));
+        match job.next(answer) {
+            Next::Now(step) => self.run(task, Job { step, ..job }),
+            Next::Failed if is_settling => self.find_all(job, Finding::Stuck),
+            Next::Failed => {}
+            Next::AfterPause(step) => {
                 // An operator may forget a hazard during the pause, so a sweep asks again before it commits.
-                let is_stale = matches!((&task, step), (Task::Settle(_), Step::Finish(Goal::Commit(_))));
-                let step = if is_stale { Step::LookUp } else { step };
-                let is_paused = true;
-                self.run(
-                    task,
-                    Job {
-                        step,
-                        is_paused,
-                        ..job
-                    },
-                );
+                let is_stale = is_settling && matches!(step, Step::Finish(Goal::Commit(_)));
+                (job.step, job.is_paused) = (if is_stale { Step::LookUp } else { step }, true);
+                self.run(task, job);
             }
-            (Next::Voted(vote), Task::Vote(xid)) => self.vote(xid, vote),
-            (Next::Committed(xid), task) => {
+            Next::Voted(xid, vote) => self.vote(xid, vote),
+            Next::Committed(xid) => {
                 for branch in job.branches {
                     self.findings.remove(&branch);
                     // Nothing stores a former log's mark, so its proof may be one that was deleted long ago.
@@ -320,19 +313,25 @@ impl Agent {
                     self.send(ToCoordinator::Ack(xid));
                 }
             }
-            (Next::Lost(xid, _), Task::Commit(_)) => self.send(ToCoordinator::LostState(xid)),
-            (Next::Lost(_, missing), _) => self.effects.extend(missing.into_iter().map(Effect::Lost)),
-            (Next::RolledBack, Task::Settle(branch)) => drop(self.findings.remove(&branch)),
-            (Next::Mismatch, Task::Settle(branch)) => self.find(branch, Finding::Mismatch),
-            // The application may still commit this id, and the sweep will fence it if it does not.
-            (Next::Undecided(Undecided::NotFound), Task::Settle(branch)) if self.log == Some(branch.log) => {}
-            (Next::Undecided(why), Task::Settle(branch)) => self.find(branch, Finding::Undecided(why)),
-            (Next::Voted(_) | Next::RolledBack | Next::Mismatch | Next::Undecided(_), task) => {
-                unreachable!("{task:?} cannot end at {:?}", job.step)
+            Next::Lost(_, missing) if is_settling => {
+                self.effects.extend(missing.into_iter().map(Effect::Lost))
             }
+            Next::Lost(xid, _) => self.send(ToCoordinator::LostState(xid)),
+            Next::RolledBack => drop(self.findings.remove(&job.branches[0])),
+            Next::Mismatch => self.find_all(job, Finding::Mismatch),
+            // The application may still commit this id, and the sweep will fence it if it does not.
+            Next::Undecided(Undecided::NotFound) if self.log == Some(job.branches[0].log) => {}
+            Next::Undecided(why) => self.find_all(job, Finding::Undecided(why)),
         }
     }
 
+    fn find_all(&mut self, job: Job, finding: Finding) {
+        job.branches
+            .into_iter()
+            .for_each(|branch| self.find(branch, finding));
+    }
+
+    /// Shows a branch to operators, if there is room.
     fn find(&mut self, branch: BranchId, finding: Finding) {
         match self.findings.get(&branch) {
             // A mismatch stays true when the outcome that showed it expires.

@@ -46,8 +46,8 @@ impl Overdue {
         self.0.is_empty()
     }
 
-    /// The rule for an agent without a session, which remembers nothing. A branch that began far in the future was
-    /// prepared before the clock was set back, and would be refused (R5).
+    /// Whether a branch is overdue for an agent without a session, which remembers nothing. One that began far in the
+    /// future counts too: the clock was set back since, and the coordinator would refuse to commit it (R5).
     #[must_use]
     pub fn at_first_sight(branch: &BranchId, now: UnixMillis) -> bool {
         branch.deadline < now || branch.created > now + MAX_DURATION_MS

@@ -1,5 +1,8 @@
 //! Decides what a session may store and delete, and when it must end because the database has gone back (A10, A22).
 //!
+//! The agent's row has a *low-water mark*, below which the database has every commit, and the highest *position* of the
+//! coordinator's log that the agent has heard of. Raising them in a database that lacks commits would hide the loss.
+//!
 //! A dump can be loaded without breaking a connection. One that is older than the agent's last write has an older row.
 //! A newer one can lack only the commits since that write, so their proofs are looked for again before the next.
 
@@ -39,7 +42,8 @@ pub struct Row {
     pub marks: Marks,
 }
 
-/// What the database has certainly stored.
+/// What the session knows its database to have stored. A later read that shows less means that the database has gone
+/// back.
 #[derive(Clone, Copy, Debug)]
 pub struct Stored {
     /// The database's identity.
@@ -85,24 +89,26 @@ impl Stored {
     }
 }
 
-/// The attempts of which no proof was deleted without storing its partners. An older version does not move it.
+/// The range of attempts for which the database has stored the [`Partner`]s of every proof that it has deleted. An
+/// agent before 0.1.5 raises the low-water mark without it, which ends the range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Coverage {
     /// Its beginning.
     pub from: Floor,
-    /// The low-water mark that was stored with it.
+    /// Its end, which is the low-water mark that was stored with it.
     pub until: Floor,
 }
 
 impl Coverage {
-    /// Its beginning, if it reaches up to this stored mark.
+    /// Its beginning, if it reaches up to this stored mark. `None` if an older agent has raised the mark since.
     #[must_use]
     pub fn since(self, low_water: Floor) -> Option<Floor> {
         (self.until == low_water).then_some(self.from)
     }
 }
 
-/// The commits that a database has shared with one other, and whose proofs it has deleted. Each field only rises.
+/// Sums up the commits that a database has shared with one other, and whose proofs it has deleted. If the log is lost,
+/// this shows whether the other one has gone back. Each field only rises.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Partner {
     /// A mark above all of them.
@@ -132,7 +138,7 @@ pub enum Fate {
     Keep,
     /// It may be deleted.
     Delete,
-    /// No retained commit names its branch.
+    /// No retained commit names its branch. It may go only if the agent itself has seen the branch committed.
     Unknown,
 }
 
@@ -141,7 +147,7 @@ pub enum Fate {
 pub struct Release {
     /// One for each proof.
     pub fates: Vec<Fate>,
-    /// What the transaction that deletes them must store.
+    /// What must be stored in the same database transaction that deletes them.
     pub partners: Partners,
 }
 
@@ -152,7 +158,7 @@ pub struct Reading {
     pub row: Option<Row>,
     /// The database's identity.
     pub identity: Lineage,
-    /// Whether every expected proof is there.
+    /// Whether every proof in [`Plan::expected`] is there.
     pub has_expected: bool,
     /// Whether a dump has replaced the marks, and not yet the proofs.
     pub is_loading_dump: bool,
@@ -165,15 +171,18 @@ pub struct Write {
     pub stored: Stored,
     /// The new coverage. There is none with a coordinator that names no partners.
     pub coverage: Option<Coverage>,
+    /// Whether the expected proofs were found in tables that no dump was replacing, so that they need no further check.
     has_checked: bool,
 }
 
 /// One check of the database. If it writes, it is one transaction that first locks the row.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The proofs to look for.
+    /// The proofs that the agent has read since its last write. If one is gone, so is its commit.
     pub expected: Vec<BranchId>,
+    /// What the row must have at least.
     before: Stored,
+    /// What it is to have afterwards.
     after: Stored,
     covered_from: Option<Floor>,
 }
@@ -185,7 +194,7 @@ impl Plan {
         self.before.position < self.after.position || self.before.low_water < self.after.low_water
     }
 
-    /// Returns what to write, if the plan writes.
+    /// Returns what to write, if the plan writes. The mark does not rise while a dump is half loaded.
     ///
     /// # Errors
     /// If the session must end. A write would erase the evidence that the next inventory needs.
@@ -213,12 +222,13 @@ impl Plan {
 pub struct Progress {
     log: Lineage,
     stored: Stored,
+    /// Where the [`Coverage`] begins. `None` with a coordinator before 0.1.5, which names no partners.
     covered_from: Option<Floor>,
-    /// The proofs that were read since the last write.
+    /// The proofs that were read since the last write, each with its attempt. The next [`Plan`] expects them.
     unchecked: BTreeMap<BranchId, Xid>,
-    /// The proofs of earlier sessions, until a sweep would find them.
+    /// The proofs that earlier sessions have left, until their deadline passes and a sweep finds them.
     leftovers: Vec<BranchId>,
-    /// What the session has stored last.
+    /// The partners that this session has stored last.
     partners: Partners,
 }
 
@@ -247,7 +257,7 @@ impl Progress {
         self.covered_from.is_some()
     }
 
-    /// Notes commits before they are acknowledged.
+    /// Notes proofs that were read. It must be called before their commits are acknowledged.
     pub fn note_proven(&mut self, proven: Vec<(BranchId, Xid)>) {
         self.unchecked.extend(proven);
     }
@@ -276,8 +286,8 @@ impl Progress {
         }
     }
 
-    /// The proofs of earlier sessions that a sweep at this time asks about. Left until their deadlines, they would
-    /// cast doubt on the partners that have deleted theirs.
+    /// The proofs of earlier sessions that a sweep at this time should try to delete, oldest first. If they waited for
+    /// their deadlines and the log were lost, they would cast doubt on the databases that have deleted theirs.
     pub fn leftovers(&mut self, now: UnixMillis) -> Vec<BranchId> {
         self.leftovers.retain(|one| one.deadline >= now);
         self.leftovers.sort_by_key(|one| one.created);
@@ -296,12 +306,12 @@ impl Progress {
         !partners.is_empty() && *partners != self.partners
     }
 
-    /// Notes that they are stored.
+    /// Notes that these partners are stored.
     pub fn note_partners(&mut self, partners: Partners) {
         self.partners = partners;
     }
 
-    /// Notes the leftovers that are still evidence.
+    /// Replaces the proofs of earlier sessions by those that could not be deleted yet.
     pub fn keep_leftovers(&mut self, kept: Vec<BranchId>) {
         self.leftovers = kept;
     }
@@ -320,8 +330,9 @@ impl Release {
         }
     }
 
-    /// Splits the proofs into those to delete and those to ask about again. `proven_below` is a mark above their
-    /// attempts, if the agent has seen them committed. Any other unknown proof is left to the sweeps, which show it.
+    /// Splits the `asked` proofs into those to delete and those to ask about again. `proven_below` is a mark above all
+    /// their attempts, if the agent has seen them committed. Without it, an unknown proof is in neither list, and a
+    /// sweep shows it.
     #[must_use]
     pub fn split(
         &self,

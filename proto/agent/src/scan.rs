@@ -1,6 +1,7 @@
 //! Decides what the coordinator does about the branches that a scan of an XA resource lists (X4, X5, X7).
 //!
-//! A resource has no agent, so these rules run in the coordinator. [`Verdict`] is the same as for an agent's sweep.
+//! A resource, such as a broker, has no agent. The running copies of the application, its *replicas*, list its prepared
+//! branches and carry out the coordinator's instructions. [`Verdict`] is the same as for an agent's sweep.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -14,9 +15,12 @@ use crate::overdue::Overdue;
 use crate::verdict::{Undecided, Verdict};
 use crate::xa::is_of_root;
 
-/// A root's branch that has been listed for less time is most likely being finished by the replica that prepared it.
-/// A called service never learns the decision, so its branches need not wait.
+/// For this long, the replica that began a transaction is left to finish its own branches. A service that it has called
+/// never learns the decision, so that one's branches do not wait.
 const OWNERS_TIME_MS: Millis = 1_000;
+
+#[expect(deprecated, reason = "the released names stay public")]
+pub use crate::deprecated::{instruction, questions};
 
 /// A branch that a resource lists, and the heuristic decision that it has reported for it.
 pub type Listed = (BranchId, Option<Heuristic>);
@@ -47,38 +51,48 @@ pub enum Instruction {
     Leave,
 }
 
-/// X4: the question about each branch of the resource `name`. `seen` remembers that resource's last scan.
-pub fn questions(
-    (machine, name): (&Coordinator, &Name),
-    (seen, abandoned): (&mut Overdue, &Abandoned),
-    listed: &[Listed],
-    (now, uptime): (UnixMillis, Millis),
-) -> Vec<Question> {
-    let branches = listed.iter().map(|(branch, _)| branch.clone());
-    let overdue = BTreeSet::from_iter(seen.among(branches, now, uptime));
-    let question = |(branch, heuristic): &Listed| {
-        let is_over =
-            overdue.contains(branch) || heuristic.is_some() || abandoned.has(&branch.transaction_id);
-        if branch.log != machine.lineage() && !machine.durable_state().former.contains(&branch.log) {
-            Question::Foreign
-        } else if is_over && may_fence(machine, uptime, name, branch) {
-            Question::Fence
-        } else if is_over || !is_of_root(branch) || seen.age(branch, uptime) >= OWNERS_TIME_MS {
-            Question::LookUp
-        } else {
-            Question::Wait
-        }
-    };
-    listed.iter().map(question).collect()
+/// What the coordinator knows when a scan of the resource `name` arrives.
+pub struct Arrival<'a> {
+    /// The machine of the commit protocol.
+    pub machine: &'a Coordinator,
+    /// The resource.
+    pub name: &'a Name,
+    /// The transactions that will never ask for a commit.
+    pub abandoned: &'a Abandoned,
+    /// The wall clock.
+    pub now: UnixMillis,
+    /// The time since the coordinator's start.
+    pub uptime: Millis,
 }
 
-/// X5, X7: what follows from the view of a branch's transaction.
+impl Arrival<'_> {
+    /// The question about each listed branch, in their order (X4). `seen` remembers the resource's last scan.
+    pub fn questions(&self, seen: &mut Overdue, listed: &[Listed]) -> Vec<Question> {
+        let (machine, uptime) = (self.machine, self.uptime);
+        let branches = listed.iter().map(|(branch, _)| branch.clone());
+        let overdue = BTreeSet::from_iter(seen.among(branches, self.now, uptime));
+        let question = |(branch, heuristic): &Listed| {
+            let is_over =
+                overdue.contains(branch) || heuristic.is_some() || self.abandoned.has(&branch.transaction_id);
+            if branch.log != machine.lineage() && !machine.durable_state().former.contains(&branch.log) {
+                Question::Foreign
+            } else if is_over && may_fence(machine, uptime, self.name, branch) {
+                Question::Fence
+            } else if is_over || !is_of_root(branch) || seen.age(branch, uptime) >= OWNERS_TIME_MS {
+                Question::LookUp
+            } else {
+                Question::Wait
+            }
+        };
+        listed.iter().map(question).collect()
+    }
+}
+
+/// What to do with a branch of the resource `name`, given the view of its transaction (X5). A heuristic decision that
+/// contradicts the coordinator's is forgotten only once it is stored (X7).
 #[must_use]
-pub fn instruction(
-    (machine, name): (&Coordinator, &Name),
-    (branch, heuristic): &Listed,
-    view: &View,
-) -> Instruction {
+pub fn instruct(machine: &Coordinator, name: &Name, listed: &Listed, view: &View) -> Instruction {
+    let (branch, heuristic) = listed;
     let verdict = Verdict::of_listed(branch, view, name);
     let stored = view
         .xid

@@ -27,18 +27,19 @@ pub const MAX_LISTS_BYTES: usize = 4 << 10;
 /// The most databases in which one transaction can prepare, because the shortest list has 88 bytes.
 pub const MAX_WRITTEN_DATABASES: usize = MAX_LISTS_BYTES / 88;
 
-/// The most bytes of an encoded tree.
+/// The most bytes of an encoded *tree*, which tells operators about a transaction's nested parts and calls.
 pub const MAX_TREE_BYTES: usize = 1 << 10;
 
 /// Separates a list from its tree.
-const TREE_MARK: &str = " tree:";
+const TREE_WORD: &str = " tree:";
 
-/// Separates a list and its tree from the transaction's key. It comes only after [`TREE_MARK`], behind which released
+/// Separates a list and its tree from the transaction's key. It comes only after [`TREE_WORD`], behind which released
 /// agents read nothing.
-const KEY_MARK: &str = " key:";
+const KEY_WORD: &str = " key:";
 
-/// The last word of a list whose caller wants an early answer. It too comes only after [`TREE_MARK`].
-pub(crate) const EARLY_MARK: &str = " early";
+/// The last word of a list whose caller may be answered before the proofs are read. It too comes only after
+/// [`TREE_WORD`].
+pub(crate) const EARLY_WORD: &str = " early";
 
 /// The header with which a coordinator tells a joining agent that it gives early answers.
 pub const EARLY_HEADER: &str = "covenant-early-answers";
@@ -55,7 +56,7 @@ pub const WAIT_HEADER: &str = "covenant-wait";
 /// The longest such wait.
 pub const MAX_WAIT_MS: u64 = 600_000;
 
-/// What lists of databases show as the server of an XA resource. Tools recognise a resource by it.
+/// What lists of databases show as the server of an XA resource. Released tools compare it, so it must not be reworded.
 pub const RESOURCE_SERVER: &str = "XA resource, not proven";
 
 /// Begins an entry of a lookup that asks for a key's row. It is no XA id, so older agents skip it.
@@ -64,7 +65,8 @@ pub const KEY_QUESTION: &str = "key:";
 /// The most bytes of a business key.
 pub const MAX_KEY_BYTES: usize = 255;
 
-/// The bits that are set in the number of a branch that the root itself prepared.
+/// The bits that are set in the number of a branch that the *root*, the application that began the transaction, has
+/// prepared.
 pub const ROOT_BITS: u64 = 0xffff_ff00_0000;
 
 /// The longest time from a transaction's begin to its deadline, in milliseconds. It is below the shortest retention.
@@ -225,7 +227,7 @@ pub fn write_resource_list(branches: &[BranchId]) -> Option<String> {
 pub fn read_list(id: &str, operation: &[u8]) -> Option<Vec<BranchId>> {
     let text = str::from_utf8(operation).ok()?;
     let text = (text.strip_prefix(BRANCH_LIST_PREFIX)).or_else(|| text.strip_prefix(RESOURCE_LIST_PREFIX))?;
-    let text = text.split_once(TREE_MARK).map_or(text, |(list, _)| list);
+    let text = text.split_once(TREE_WORD).map_or(text, |(list, _)| list);
     let mut words = text.strip_prefix("1 ")?.split(' ');
     let (transaction_id, log) = (transaction_id(id)?, Lineage(hex(words.next()?, 32)?));
     let (created, deadline) = (millis(words.next()?)?, millis(words.next()?)?);
@@ -247,29 +249,29 @@ pub fn read_list(id: &str, operation: &[u8]) -> Option<Vec<BranchId>> {
 /// Appends an encoded `Tree` message to a list.
 #[must_use]
 pub fn with_tree(list: &str, tree: &[u8]) -> String {
-    format!("{list}{TREE_MARK}{}", URL_SAFE_NO_PAD.encode(tree))
+    format!("{list}{TREE_WORD}{}", URL_SAFE_NO_PAD.encode(tree))
 }
 
 /// The encoded `Tree` message at the end of a list, if it has one.
 #[must_use]
 pub fn read_tree(operation: &[u8]) -> Option<Vec<u8>> {
     let text = str::from_utf8(operation).ok()?.strip_prefix(BRANCH_LIST_PREFIX)?;
-    let tree = text.split_once(TREE_MARK)?.1.split(' ').next();
+    let tree = text.split_once(TREE_WORD)?.1.split(' ').next();
     URL_SAFE_NO_PAD.decode(tree.filter(|tree| !tree.is_empty())?).ok()
 }
 
 /// Appends the business key to the list of the database in which it was claimed. The list may have a tree.
 #[must_use]
 pub fn with_key(list: &str, key: &str) -> String {
-    let tree = if list.contains(TREE_MARK) { "" } else { TREE_MARK };
-    format!("{list}{tree}{KEY_MARK}{}", URL_SAFE_NO_PAD.encode(key))
+    let tree = if list.contains(TREE_WORD) { "" } else { TREE_WORD };
+    format!("{list}{tree}{KEY_WORD}{}", URL_SAFE_NO_PAD.encode(key))
 }
 
 /// The business key at the end of a list, if it has a valid one.
 #[must_use]
 pub fn read_key(operation: &[u8]) -> Option<String> {
     let text = str::from_utf8(operation).ok()?.strip_prefix(BRANCH_LIST_PREFIX)?;
-    let encoded = text.split_once(KEY_MARK)?.1.split(' ').next()?;
+    let encoded = text.split_once(KEY_WORD)?.1.split(' ').next()?;
     let key = String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?;
     ((1..=MAX_KEY_BYTES).contains(&key.len()) && !key.contains('\0')).then_some(key)
 }
@@ -277,14 +279,14 @@ pub fn read_key(operation: &[u8]) -> Option<String> {
 /// Appends the wish for an early answer (A24) to a list, which may have a tree and a key.
 #[must_use]
 pub fn with_early(list: &str) -> String {
-    let tree = if list.contains(TREE_MARK) { "" } else { TREE_MARK };
-    format!("{list}{tree}{EARLY_MARK}")
+    let tree = if list.contains(TREE_WORD) { "" } else { TREE_WORD };
+    format!("{list}{tree}{EARLY_WORD}")
 }
 
 /// Whether the caller may be answered once this list's branches are visible, before their proofs are read.
 #[must_use]
 pub fn is_early(operation: &[u8]) -> bool {
-    operation.starts_with(BRANCH_LIST_PREFIX.as_bytes()) && operation.ends_with(EARLY_MARK.as_bytes())
+    operation.starts_with(BRANCH_LIST_PREFIX.as_bytes()) && operation.ends_with(EARLY_WORD.as_bytes())
 }
 
 /// Whether the root of the transaction prepared this branch, so that every commit lists it. Any other branch may be
@@ -300,7 +302,7 @@ pub fn first_run(id: &str) -> Option<u64> {
     hex(id, 32).map(|id| id as u64 & MAX_NUMBER)
 }
 
-/// Why an id without a record has an unknown outcome, if it [may be a library's](may_be_of_library).
+/// Why an id without a record is unknown, if it [may be a library's](may_be_of_library). Released tools compare it too.
 pub const MAY_HAVE_COMMITTED_ALONE: &str = "there is no record of this id, but a transaction that writes to only one database commits without the coordinator";
 
 /// Whether a library may have made this id, so that its transaction may have committed without the coordinator.

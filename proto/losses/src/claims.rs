@@ -1,7 +1,8 @@
-//! Keeps a key that a database has lost from being used by a second transaction (A16).
+//! Keeps a business key that a database has lost from being used by a second transaction (A16).
 //!
-//! A key can only be claimed twice because the database lost it: a key that the application deleted belongs to a
-//! transaction that is finished there.
+//! A database refuses a key that it has. So if a new transaction names the key of one that is still prepared or
+//! committing there, the database has lost that one. A key that the application deleted belongs to a finished
+//! transaction.
 
 use std::collections::HashMap;
 
@@ -20,7 +21,7 @@ pub struct Claims(HashMap<(Name, String), TransactionId>);
 pub struct LostKey {
     /// The database that has lost the key.
     pub database: Name,
-    /// The transaction that used the key, or a span of time in which one may have.
+    /// The id of the transaction that used the key, or of a time range in which one may have.
     pub earlier: String,
 }
 
@@ -40,7 +41,7 @@ impl Claims {
         Self(claims)
     }
 
-    /// Notes the keys of a new transaction.
+    /// Notes the keys of a new transaction, so that a later one with the same key is noticed.
     ///
     /// # Errors
     /// If an earlier transaction may have used one of them.
@@ -66,7 +67,7 @@ impl Claims {
         Ok(())
     }
 
-    /// The running transaction that claimed this loss's key again before the loss was known. It must be aborted.
+    /// The running transaction that named this lost commit's key again before the loss was known. It must be aborted.
     #[must_use]
     pub fn second(&self, machine: &Coordinator, database: &Name, loss: &Loss) -> Option<TransactionId> {
         let second = self.0.get(&(database.clone(), loss.key.clone()))?;

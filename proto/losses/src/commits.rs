@@ -12,7 +12,7 @@ use covenant_rules::{BranchState, Floor, Lineage, Name, Presumption, UnixMillis,
 
 use crate::list::{Losses, of_view};
 
-/// A log's birth is this long before its creation.
+/// The time that a log stores as its `birth` is this long before its creation.
 const BIRTH_LEAD_MS: UnixMillis = 5_000;
 
 /// When the coordinator's log was created.
@@ -21,21 +21,24 @@ pub fn log_created(machine: &Coordinator) -> UnixMillis {
     machine.durable_state().birth + BIRTH_LEAD_MS
 }
 
-/// The highest attempt that the database with this identity has acknowledged, if it holds the name.
+/// The highest attempt that was acknowledged under this name. `None` if another database holds the name, or nobody
+/// does.
 pub(crate) fn last_acknowledged(machine: &Coordinator, name: &Name, identity: Lineage) -> Option<Xid> {
     let holder = machine.participant(name)?.lineage;
     (machine.last_acknowledged(name)).filter(|_| holder == identity && holder != Lineage::NOBODY)
 }
 
-/// The next attempts of `log`, at most `most`, that may have committed in this database. They are at or above `mark`, and
+/// The next page of an inventory: the first `most` attempts of `log` that may have committed, are not below `mark`, and
 /// follow `after`. `archived` must give the archive's attempts within those bounds, in order.
 ///
-/// The highest acknowledged attempt is no bound. A retirement forgets it, and an older commit may be acknowledged next.
+/// The pages do not end at the highest acknowledged attempt, because retiring a name forgets that one, and an older
+/// commit may be acknowledged next.
 #[must_use]
-pub fn attempts_to_compare(
+pub fn next_attempts(
     machine: &Coordinator,
-    _database: (&Name, Lineage),
-    (log, mark, after): (Lineage, Floor, Option<Xid>),
+    log: Lineage,
+    mark: Floor,
+    after: Option<Xid>,
     archived: impl Iterator<Item = Xid>,
     most: usize,
 ) -> Vec<Xid> {
@@ -48,7 +51,8 @@ pub fn attempts_to_compare(
     page.into_iter().take(most).collect()
 }
 
-/// The list of branches that this committed transaction must have in the database `name`.
+/// The encoded list of branches that this committed transaction must have in the database `name`. `None` if it has none
+/// there, or an operator has forgotten its hazard.
 #[must_use]
 pub fn listed_operation<'a>(view: &'a View, name: &Name) -> Option<&'a [u8]> {
     let own = view.branches.iter().find(|one| one.participant == *name)?;
@@ -56,8 +60,9 @@ pub fn listed_operation<'a>(view: &'a View, name: &Name) -> Option<&'a [u8]> {
     (own.state != BranchState::Forgotten && is_branch_list(operation)).then_some(operation)
 }
 
-/// If outcomes above this mark may have expired or belong to an earlier log, the time since which none is missing.
-/// `oldest` is this log's oldest attempt in the archive, and `has_dropped` says whether the archive has dropped any.
+/// `None` if the log still has every outcome above `mark`, so that an inventory is complete. Otherwise the time since
+/// which it has them all. `oldest` is the oldest archived attempt, and `has_dropped` says whether any outcome has
+/// expired.
 #[must_use]
 pub fn known_since(
     machine: &Coordinator,
@@ -77,11 +82,12 @@ pub fn known_since(
 /// A commit that the database lacks.
 #[derive(Clone, Debug)]
 pub struct Missing {
-    /// How it would be listed.
+    /// Its entry for the list.
     pub loss: Loss,
     /// The identity of the database that voted for it.
     pub(crate) voter: Lineage,
-    /// If it was not acknowledged, COMMIT is sent again, and the loss becomes a hazard.
+    /// Whether the database had acknowledged it. If not, COMMIT is still repeated, and the agent's answer makes it a
+    /// hazard.
     pub(crate) is_acknowledged: bool,
 }
 
@@ -99,8 +105,9 @@ impl Missing {
 }
 
 impl Losses {
-    /// The list of branches that an inventory looks for, and whether it must leave a prepared one alone. A hazard that
-    /// was settled counts too, because a copy from before that lacks the correction.
+    /// The encoded list of branches that an inventory looks for, and whether an operator has settled their loss, so
+    /// that a prepared one must not be committed. A settled hazard is looked for too, because an older copy lacks the
+    /// correction.
     #[must_use]
     pub fn to_compare<'a>(&self, view: &'a View, name: &Name) -> Option<(&'a [u8], bool)> {
         let entry = self

@@ -13,33 +13,36 @@ use covenant_rules::coordinator::Coordinator;
 use covenant_rules::{Floor, Lineage, Lsn, Name, UnixMillis};
 
 use crate::commits::{Missing, last_acknowledged};
-use crate::list::{Losses, MAX_LOSSES, UNLISTED, place};
+use crate::kind::Kind;
+use crate::list::{Losses, MAX_LOSSES, place};
+use crate::machine::Report;
 use crate::time::{millis, timestamp};
 
-/// An agent's report, and what the coordinator knows about its database.
+/// An agent's [`Report`], whose fields it repeats, and what the coordinator knows about that database.
 pub struct Inventory {
     pub(crate) database: Name,
     pub(crate) identity: Lineage,
     pub(crate) low_water: Floor,
-    /// The highest position of the log that the database has stored, which says how old this copy is.
     pub(crate) position: Lsn,
-    /// Oldest first.
     pub(crate) missing: Vec<Missing>,
-    /// The time of the oldest missing commit, if the report had no room for it.
+    /// When the oldest missing commit was decided, if the report had no room for it.
     pub(crate) first_omitted: Option<UnixMillis>,
     pub(crate) lacks_newest: bool,
-    /// Whether this identity holds the name and has acknowledged a commit. Retiring the name ends that.
+    /// Whether this identity holds the name and has acknowledged a commit. Only then can it be refused as an old copy.
+    /// An operator accepts an old copy by retiring the name, which makes this false.
     pub(crate) has_acknowledged: bool,
     /// If the outcomes do not reach back to the low-water mark, the time from which they are complete.
     pub(crate) known_since: Option<UnixMillis>,
+    /// No outcome from this time on has expired.
     pub(crate) retained_since: UnixMillis,
 }
 
 impl Losses {
-    /// Returns the records to write, and whether the agent must stay out.
+    /// Returns the records that bring the list up to date, and whether the database is an old copy, whose agent must
+    /// stay out. Once they are applied, the same inventory gives no further records.
     #[must_use]
     pub fn plan(&self, inventory: &Inventory) -> (Vec<LossRecord>, bool) {
-        let (identity, holds) = (inventory.identity, inventory.has_acknowledged);
+        let (identity, holds_name) = (inventory.identity, inventory.has_acknowledged);
         let here = Some(ids::lineage(identity));
         let known = |one: &Missing| self.entries.get(&place(&one.loss));
         let acknowledged = || inventory.missing.iter().filter(|one| one.is_acknowledged);
@@ -48,8 +51,8 @@ impl Losses {
         let is_pending = |one: &Missing| {
             known(one).is_some_and(|known| known.provisional_for == here && !has_correction(known))
         };
-        let is_news = went_back || acknowledged().any(is_pending) || (holds && inventory.lacks_newest);
-        let is_old_copy = holds && is_news;
+        let is_news = went_back || acknowledged().any(is_pending) || (holds_name && inventory.lacks_newest);
+        let is_old_copy = holds_name && is_news;
         let record = |loss: Loss, voter: Lineage| LossRecord {
             loss: Some(loss),
             // The database that voted may come back in place of a copy with another identity.
@@ -89,8 +92,8 @@ impl Losses {
             wanted.insert(place(&one.loss), next);
         }
         let voter = inventory.missing.first().map_or(identity, |one| one.voter);
-        for span in inventory.spans(unlisted).filter(|_| is_news) {
-            wanted.insert(place(&span), record(span, voter));
+        for range in inventory.ranges(unlisted).filter(|_| is_news) {
+            wanted.insert(place(&range), record(range, voter));
         }
         let mut changes = self.review(inventory, &wanted, is_old_copy);
         let is_change = |(place, record): &(_, LossRecord)| self.entries.get(place) != Some(record);
@@ -98,7 +101,8 @@ impl Losses {
         (changes, is_old_copy)
     }
 
-    /// Withdraws the provisional losses that the inventory disproves. Those that it cannot check stay.
+    /// Judges this copy's provisional losses that the inventory has not found again. Those that it has looked for are
+    /// withdrawn. The others stay provisional while the agent is kept out, and become final if its name was retired.
     fn review(
         &self,
         inventory: &Inventory,
@@ -112,12 +116,13 @@ impl Losses {
                     && record.provisional_for == here
                     && !wanted.contains_key(place)
             })?;
-            let is_checked = match loss.until {
-                // A still older copy disproves nothing, but its own span includes this one.
-                Some(_) => mark_of(loss).is_none_or(|mark| {
+            let is_checked = match Kind::of(loss) {
+                Kind::Lost => millis(loss.time) >= Some(inventory.retained_since),
+                // A still older copy disproves nothing, but its own range includes this one.
+                Kind::Unlisted(mark) | Kind::Expired(mark) => {
                     mark < inventory.low_water || is_old_copy && mark != inventory.low_water
-                }),
-                None => millis(loss.time) >= Some(inventory.retained_since),
+                }
+                Kind::Suspected | Kind::Behind(_) | Kind::Replaced(_) => true,
             };
             let withdrawn = is_checked || (inventory.has_acknowledged && !is_old_copy);
             (withdrawn || !is_old_copy).then(|| LossRecord {
@@ -130,36 +135,27 @@ impl Losses {
     }
 }
 
-/// The mark in the id of a span.
-fn mark_of(span: &Loss) -> Option<Floor> {
-    let (counter, seq) = span.id.split_once('-')?.1.split_once('.')?;
-    Some(Floor {
-        counter: counter.parse().ok()?,
-        seq: seq.parse().ok()?,
-    })
-}
-
 impl Inventory {
-    /// Takes the report of a database that has gone back to `low_water`. `known_since` comes from [`crate::known_since`].
-    #[must_use]
-    pub fn new(
+    pub(crate) fn of(
         machine: &Coordinator,
-        (database, identity): (Name, Lineage),
-        (low_water, position, known_since): (Floor, Lsn, Option<UnixMillis>),
-        (missing, first_omitted): (Vec<Missing>, Option<&Missing>),
-        lacks_newest: bool,
+        name: &Name,
+        report: &Report,
+        known_since: Option<UnixMillis>,
     ) -> Self {
         Self {
-            has_acknowledged: last_acknowledged(machine, &database, identity).is_some(),
-            retained_since: machine.durable_state().retained_since,
-            first_omitted: first_omitted.and_then(|one| millis(one.loss.time)),
-            database,
-            identity,
-            low_water,
-            position,
-            missing,
-            lacks_newest,
+            database: name.clone(),
+            identity: report.identity,
+            low_water: report.low_water,
+            position: report.position,
+            missing: report.missing.clone(),
+            first_omitted: report
+                .first_omitted
+                .as_ref()
+                .and_then(|one| millis(one.loss.time)),
+            lacks_newest: report.lacks_newest,
+            has_acknowledged: last_acknowledged(machine, name, report.identity).is_some(),
             known_since,
+            retained_since: machine.durable_state().retained_since,
         }
     }
 
@@ -169,34 +165,23 @@ impl Inventory {
         self.missing.is_empty() && !self.lacks_newest && self.known_since.is_none()
     }
 
-    /// Names the state that the database went back to.
-    fn mark(&self) -> String {
-        format!("{}.{}", self.low_water.counter, self.low_water.seq)
-    }
-
-    /// The times in which the database may lack commits that are not listed.
-    fn spans(&self, unlisted: Option<(UnixMillis, UnixMillis)>) -> impl Iterator<Item = Loss> {
-        let span = |prefix: &str, from: Option<UnixMillis>, until, detail: &str| Loss {
-            id: format!("{prefix}{}", self.mark()),
+    /// The entries for the time ranges in which the database may lack commits that are not listed. `unlisted` has the first
+    /// and the last time of those for which the list had no room.
+    fn ranges(&self, unlisted: Option<(UnixMillis, UnixMillis)>) -> impl Iterator<Item = Loss> {
+        let range = |kind: Kind, from: Option<UnixMillis>, until| Loss {
             database: self.database.to_string(),
             time: from.map(timestamp),
             until: Some(timestamp(until)),
-            detail: detail.into(),
-            ..Loss::default()
+            ..kind.entry()
         };
         let oldest = self.missing.first().and_then(|one| millis(one.loss.time));
         let omitted = self.first_omitted.zip(oldest);
         let from = omitted.or(unlisted).map(|(from, _)| from);
-        let unlisted = unlisted.or(omitted).map(|(_, until)| {
-            let detail = "it lacks more commits than the list can hold; `covenant tx list --state committed` has \
-                          those of this time";
-            span(UNLISTED, from, until, detail)
-        });
-        let unknown = self.known_since.map(|until| {
-            let detail = "it may also lack commits from the time of its copy until this time, whose outcomes have \
-                          expired or were lost; compare your own tables";
-            span("unknown-", None, until, detail)
-        });
-        unlisted.into_iter().chain(unknown)
+        let until = unlisted.or(omitted).map(|(_, until)| until);
+        let unlisted = until.map(|until| range(Kind::Unlisted(self.low_water), from, until));
+        let expired = self
+            .known_since
+            .map(|until| range(Kind::Expired(self.low_water), None, until));
+        unlisted.into_iter().chain(expired)
     }
 }

@@ -1,12 +1,26 @@
-//! Decides what the coordinator does about a database that has lost commits (docs/internals/losses.md).
+//! Decides what the coordinator does about a database that has lost commits, as after a restore or a failover.
 //!
-//! A database that lacks a retained commit is admitted only after the loss is listed, and the commit's key is refused
-//! until an operator has settled the loss. [`LossMachine`] makes every such decision. It reads no clock and does no I/O, so
-//! the coordinator and `tests/simulations/agents` run the same code. The agent's side begins at `covenant_agent::joining`.
+//! A database that lacks a retained commit is admitted only after the loss is listed, and the commit's business key is
+//! refused until an operator has *settled* the loss, that is, has corrected the data and said so. [`LossMachine`] makes
+//! every such decision. It reads no clock and does no I/O, so the coordinator and `tests/simulations/agents` run the
+//! same code.
+//!
+//! The evidence in a database goes back together with its data:
+//!
+//! * A *proof* is a row that a branch writes. It is visible exactly when the branch has committed.
+//! * The *low-water mark* is a place in the order of attempts. The database has every commit below it, so their proofs
+//!   may be deleted.
+//! * The *position* is the highest record number of the coordinator's log that the database's agent has stored.
+//! * A *partner* is another database with which it has shared commits. It stores them when it deletes their proofs.
+//!
+//! Before each session, the agent looks for the commits above its mark, and reports those that it lacks: its
+//! *inventory*. docs/internals/losses.md has the whole design.
 
 mod claims;
 mod commits;
+mod deprecated;
 mod inventory;
+mod kind;
 mod list;
 mod machine;
 mod other_logs;
@@ -20,17 +34,18 @@ mod tests;
 mod time;
 
 pub use claims::{Claims, LostKey};
-pub use commits::Missing;
-pub use commits::{attempts_to_compare, known_since, listed_operation, log_created};
+pub use commits::{Missing, known_since, listed_operation, log_created, next_attempts};
 pub use covenant_proto::log::v1::LossRecord;
 pub use covenant_proto::v1::Loss;
+#[expect(deprecated, reason = "the released names stay public")]
+pub use deprecated::{Remembered, attempts_to_compare};
 pub use inventory::Inventory;
+pub use kind::Kind;
 pub use list::{Losses, of_view};
-pub use machine::{
-    Archive, Changes, Facts, KeyRefusal, LossMachine, Remembered, Report, SWEEP_GRACE_MS, hazards,
-};
+pub use machine::{Archive, Changes, Facts, KeyRefusal, LossMachine, Report, SWEEP_GRACE_MS, hazards};
 pub use other_logs::{
-    Evidence, MAX_DATABASES, MAX_OTHER_BRANCHES, MAX_OTHER_LOGS, OtherLogs, OwnLog, Remains, log_began,
+    Evidence, LogsReport, MAX_DATABASES, MAX_OTHER_BRANCHES, MAX_OTHER_LOGS, OtherLogs, OwnLog, Remains,
+    log_began,
 };
 pub use scans::{Scan, Scans};
 pub use settlement::{Obstacle, Settling, Step};

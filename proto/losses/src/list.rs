@@ -12,48 +12,55 @@ use covenant_proto::v1::Loss;
 use covenant_rules::coordinator::{Coordinator, View};
 use covenant_rules::{BranchState, Floor, Name, UnixMillis};
 
+use crate::kind::Kind;
 use crate::time::{millis, timestamp};
 
 /// The most losses that are kept, including settled ones. Every checkpoint writes them all again.
 pub(crate) const MAX_LOSSES: usize = 100_000;
 
-/// Begins the id of a span whose transactions did not fit into the list.
-pub(crate) const UNLISTED: &str = "unlisted-";
-
-/// Begins the id of a span in which a database may have lost commits together with the log.
-pub(crate) const OLDER: &str = "older-";
-
-/// Begins the id of the entry for a log that this one has replaced. It names no database.
-pub(crate) const REPLACED: &str = "log-";
-
 /// The losses of all databases, including the settled ones.
 #[derive(Clone, Debug, Default)]
 pub struct Losses {
-    /// By id and database.
+    /// Every entry, by its id and its database. The other fields are indexes of this one.
     pub(crate) entries: BTreeMap<(String, String), LossRecord>,
-    /// Each database, a key that it has lost, and a transaction that used the key.
-    keys: BTreeSet<[String; 3]>,
+    /// The keys that must be refused, because an unsettled entry stands for them.
+    keys: BTreeSet<RefusedKey>,
     /// For each database, the times and ids of the lost transactions that wait for an operator.
     open: BTreeMap<String, BTreeSet<(UnixMillis, String)>>,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RefusedKey {
+    database: String,
+    /// `None` stands for every key of the database, because the lost ones are not known.
+    key: Option<String>,
+    /// The id of the entry.
+    id: String,
+}
+
+/// The entry's key in [`Losses::entries`].
 pub(crate) fn place(loss: &Loss) -> (String, String) {
     (loss.id.clone(), loss.database.clone())
 }
 
-fn lost_key(record: &LossRecord) -> Option<[String; 3]> {
-    let loss = record.loss.as_ref()?;
-    (!record.settled && loss.key_database == loss.database)
-        .then(|| [&loss.database, &loss.key, &loss.id].map(String::clone))
+fn lost_key(record: &LossRecord) -> Option<RefusedKey> {
+    let loss = record.loss.as_ref().filter(|_| !record.settled)?;
+    let key = match Kind::of(loss) {
+        Kind::Behind(_) | Kind::Unlisted(_) => None,
+        _ if loss.key_database == loss.database => Some(loss.key.clone()),
+        _ => return None,
+    };
+    let (database, id) = (loss.database.clone(), loss.id.clone());
+    Some(RefusedKey { database, key, id })
 }
 
 fn open_transaction(record: &LossRecord) -> Option<(UnixMillis, String)> {
     let loss = record.loss.as_ref()?;
-    let time = millis(loss.time).filter(|_| !record.settled && loss.until.is_none())?;
+    let time = millis(loss.time).filter(|_| !record.settled && Kind::of(loss) == Kind::Lost)?;
     Some((time, loss.id.clone()))
 }
 
-/// The loss of this transaction's branches in one database.
+/// The entry that says that `database` lacks this committed transaction.
 pub fn of_view(view: &View, database: &Name) -> Loss {
     let committing = view
         .branches
@@ -76,7 +83,7 @@ pub fn of_view(view: &View, database: &Name) -> Loss {
 }
 
 impl Losses {
-    /// Takes a change, whether it is new or read from the log.
+    /// Adds, replaces or withdraws one entry. Applying a record twice changes nothing.
     pub fn apply(&mut self, record: LossRecord) {
         let Some(loss) = &record.loss else { return };
         let before = self.entries.remove(&place(loss));
@@ -94,8 +101,9 @@ impl Losses {
         }
     }
 
-    /// The low-water mark that a participant is told. A database gets none while it has an unsettled loss. So the next
-    /// inventory finds the loss again if this list is lost, or if a dump that lacks the correction is restored.
+    /// The low-water mark to send to a participant. It is the lowest possible one while the database has a recent
+    /// unsettled loss, so its stored mark stays below that commit. The next inventory then finds the loss again if this
+    /// list is lost, or if a dump that lacks the correction is restored.
     #[must_use]
     pub fn low_water(&self, machine: &Coordinator, name: &Name, now: impl FnOnce() -> UnixMillis) -> Floor {
         let durable = machine.durable_state();
@@ -108,7 +116,8 @@ impl Losses {
         }
     }
 
-    /// The hold ends half-way through the retention period, because proofs must be deleted before their outcomes expire.
+    /// Whether the database's oldest unsettled loss lies in the younger half of the retained time. After that, its mark
+    /// must rise again, because proofs must be deleted before their outcomes expire.
     pub(crate) fn holds_mark(&self, name: &Name, retained: impl FnOnce() -> Range<UnixMillis>) -> bool {
         let oldest = self.open.get(name.as_str()).and_then(BTreeSet::first);
         oldest.is_some_and(|(time, _)| {
@@ -136,20 +145,20 @@ impl Losses {
 
     /// The losses of one id that wait for an operator.
     pub fn open_of<'a>(&'a self, id: &'a str) -> impl Iterator<Item = &'a Loss> {
-        let later = self.entries.range((id.to_owned(), String::new())..);
-        let own = later.take_while(move |((other, _), _)| other == id);
-        own.filter_map(|(_, one)| one.loss.as_ref().filter(|_| !one.settled))
+        self.with_id(id.to_owned())
+            .filter_map(|one| one.loss.as_ref().filter(|_| !one.settled))
     }
 
-    /// The records whose ids begin like this.
-    pub(crate) fn with_id(&self, prefix: String) -> impl Iterator<Item = &LossRecord> {
-        let later = self.entries.range((prefix.clone(), String::new())..);
+    /// The entries of all databases with this id, including the settled ones.
+    pub(crate) fn with_id(&self, id: String) -> impl Iterator<Item = &LossRecord> {
+        let later = self.entries.range((id.clone(), String::new())..);
         later
-            .take_while(move |((id, _), _)| id.starts_with(&prefix))
+            .take_while(move |((other, _), _)| *other == id)
             .map(|(_, one)| one)
     }
 
-    /// What may be done with a branch. One that comes back after its loss was settled is left to an operator.
+    /// What may be done with a prepared branch. One that reappears after its loss was settled is left to an operator,
+    /// because committing it would repeat the correction.
     #[must_use]
     pub fn verdict(&self, name: &Name, branch: &BranchId, view: &View) -> Verdict {
         match Verdict::of_listed(branch, view, name) {
@@ -167,29 +176,26 @@ impl Losses {
         found.is_some_and(|one| one.settled)
     }
 
-    /// The loss because of which this database may lack this key, although the key was used.
+    /// The id of the unsettled entry because of which this database may lack this key, although a transaction has used
+    /// it.
     pub(crate) fn of_key(&self, database: &Name, key: &str) -> Option<&str> {
-        if self.entries.is_empty() {
+        if self.keys.is_empty() {
             return None;
         }
-        let next = self
-            .keys
-            .range([database.as_str(), key, ""].map(str::to_owned)..)
-            .next();
-        let exact = next.filter(|[name, lost, _]| name == database.as_str() && lost == key);
-        exact.map(|[.., id]| id.as_str()).or_else(|| {
-            let spans = [OLDER, UNLISTED].map(|prefix| self.with_id(prefix.to_owned()));
-            let mut spans = spans
-                .into_iter()
-                .flatten()
-                .filter_map(|one| one.loss.as_ref().filter(|_| !one.settled));
-            Some(&*spans.find(|one| one.database == database.as_str())?.id)
+        [Some(key), None].into_iter().find_map(|key| {
+            let first = RefusedKey {
+                database: database.to_string(),
+                key: key.map(str::to_owned),
+                id: String::new(),
+            };
+            let next = self.keys.range(&first..).next()?;
+            (next.database == first.database && next.key == first.key).then_some(&*next.id)
         })
     }
 
     /// Drops the settled losses whose outcomes have expired, because no agent can report those again.
     pub fn expire(&mut self, retained_since: UnixMillis) {
-        let is_old = |loss: &Loss| loss.until.is_none() && millis(loss.time) < Some(retained_since);
+        let is_old = |loss: &Loss| Kind::of(loss) == Kind::Lost && millis(loss.time) < Some(retained_since);
         (self.entries).retain(|_, one| !(one.settled && one.loss.as_ref().is_some_and(is_old)));
     }
 }

@@ -16,8 +16,9 @@ use covenant_rules::{
 use crate::claims::{Claims, LostKey};
 use crate::commits::{Missing, known_since, log_created};
 use crate::inventory::Inventory;
+use crate::kind::Kind;
 use crate::list::{Losses, of_view};
-use crate::other_logs::{Compared, Evidence, MAX_DATABASES, OtherLogs, OwnLog, Remains, log_began};
+use crate::other_logs::{Compared, LogsReport, MAX_DATABASES, OtherLogs, OwnLog, Reporter, log_began};
 use crate::scans::Scans;
 
 /// How long after its deadline a coordinator that works has certainly ended a branch.
@@ -55,10 +56,13 @@ pub struct Facts<'a> {
 }
 
 impl Facts<'_> {
+    /// The identity of the database that holds this name. `None` before its first session, and after the name was
+    /// retired.
     pub(crate) fn holder(&self, name: &Name) -> Option<Lineage> {
         Some(self.machine.participant(name)?.lineage).filter(|lineage| *lineage != Lineage::NOBODY)
     }
 
+    /// Whether the holder of this name has a session.
     pub(crate) fn is_connected(&self, name: &Name) -> bool {
         (self.holder(name)).is_some_and(|lineage| self.machine.is_joined(name, lineage))
     }
@@ -81,11 +85,11 @@ impl Facts<'_> {
 pub struct Report {
     /// The database's identity.
     pub identity: Lineage,
-    /// Its stored mark.
+    /// The low-water mark that it has stored for this log.
     pub low_water: Floor,
-    /// Its stored position.
+    /// The highest position of this log that it has stored. The higher it is, the newer is this copy.
     pub position: Lsn,
-    /// What it lacks, oldest first.
+    /// The commits above its mark that are neither prepared nor proven there, oldest first.
     pub missing: Vec<Missing>,
     /// The oldest that it lacks, if the report had no room for it.
     pub first_omitted: Option<Missing>,
@@ -93,16 +97,14 @@ pub struct Report {
     pub lacks_newest: bool,
 }
 
-/// What a database remembers of other logs. See [`LossMachine::other_logs`].
-pub type Remembered = (Vec<(Lineage, Remains)>, Option<(Lineage, Vec<Evidence>)>);
-
 /// What follows from an inventory.
 pub struct Changes {
     /// The running transactions to abort, because they have claimed a lost key.
     pub aborts: Vec<TransactionId>,
     /// The records to write.
     pub records: Vec<LossRecord>,
-    /// The answer, once the list is durable. `None` if more records follow, and the report must be given again.
+    /// Whether the agent must stay out. It may be told once the records are durable. `None` if there were too many
+    /// records, and the same report must be given again after these are applied.
     pub is_old_copy: Option<bool>,
 }
 
@@ -111,45 +113,49 @@ pub struct Changes {
 pub enum KeyRefusal {
     /// The database has lost that transaction.
     Lost,
-    /// It may have lost transactions whose keys are not known.
+    /// A time range is listed for the database, so it may have lost any key.
     Doubted,
-    /// It has voted for that transaction, and has not acknowledged it. Even a hazard may only come from a retirement.
+    /// The database has voted for that transaction and has not acknowledged it, and no loss is listed yet.
     Unacknowledged,
-    /// The application may have deleted the key, and the agent has yet to say whether it was lost (A24).
+    /// That transaction's caller may have been told COMMITTED before the proof was read, and may have deleted the key.
+    /// Only the agent's acknowledgement will tell that from a loss (A24).
     Unconfirmed,
 }
 
 /// What this start has learnt about one database.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Database {
-    /// Whether its last inventory has made its losses final, so that an agent which is welcomed stays.
+    /// Whether its last inventory let the agent in. If not, a session of that agent ends at once for another inventory.
     pub(crate) is_accepted: bool,
-    /// Until this time, a settlement waits for that agent.
+    /// Until this uptime, a further inventory may come, so a settlement waits unless the agent is accepted and
+    /// connected.
     pub(crate) expected_until: Millis,
-    /// Counts its agent's sweeps.
+    /// How many sweeps its agent has reported. A sweep stores the position, and deletes the proofs that may go.
     pub(crate) sweeps: u64,
-    /// The mark that it has stored, as far as its agent has said.
+    /// The low-water mark that its agent last reported as stored.
     pub(crate) low_water: Floor,
-    /// Whether its agent says that whenever it has a proof to delete. An older one does not.
+    /// Whether its agent reports its stored mark each time it wants to delete proofs, so that `low_water` follows it.
+    /// Agents before 0.1.5 do not, and nobody must wait for their marks.
     pub(crate) tells_marks: bool,
-    /// The identity that lacked no commit when it came to take the name from another, as a renamed schema does.
+    /// The last identity that reported under this name while another held it, if it lacked no commit. A renamed schema
+    /// does that.
     whole_copy: Option<Lineage>,
-    /// The identity that last came to take the name from another, and had losses to list.
+    /// The last identity that reported under this name while another held it, and had losses to list.
     newcomer: Option<Lineage>,
 }
 
 /// The coordinator's side of the rules for losses. A new one is also a restarted one.
 #[derive(Clone, Debug, Default)]
 pub struct LossMachine {
-    /// A13.
+    /// Notices from the agents' positions that the log was put back from an old copy (A13).
     pub lost_tail: LostTail,
-    /// X9.
+    /// The branches that each XA resource listed last. Their transactions' proofs must be kept (X9).
     pub scans: Scans,
     claims: Claims,
     other_logs: OtherLogs,
     compared: Compared,
     pub(crate) databases: BTreeMap<Name, Database>,
-    /// By this time, the participants that run have joined this start.
+    /// The uptime by which every participant that is running has had time to join this start.
     pub(crate) rejoined_by: Millis,
 }
 
@@ -169,11 +175,12 @@ impl LossMachine {
         }
     }
 
-    /// Some time has passed.
+    /// Frees the memory of ended transactions. It may be called at any time.
     pub fn tick(&mut self, machine: &Coordinator) {
         self.claims.drop_finished(machine);
     }
 
+    /// The state of this name, which is created if there is none.
     pub(crate) fn database(&mut self, facts: Facts<'_>, name: &Name) -> &mut Database {
         // An agent may give any name that its role allows, and never join with it.
         if self.databases.len() >= 2 * MAX_DATABASES && !self.databases.contains_key(name) {
@@ -182,7 +189,7 @@ impl LossMachine {
         self.databases.entry(name.clone()).or_default()
     }
 
-    /// An operator retires the name.
+    /// An operator retires the name. Its agent will take another inventory, and a settlement waits for that.
     pub fn retire(&mut self, facts: Facts<'_>, name: &Name) {
         self.scans.forget(name);
         self.database(facts, name).expected_until = facts.uptime + REJOIN_MS;
@@ -195,8 +202,10 @@ impl LossMachine {
         }
     }
 
-    /// A15: takes an inventory, and returns at most `most` records. `None` if this is the coordinator of a restored
-    /// site, and that is the original's database (N9).
+    /// Takes a database's inventory (A15), and returns at most `most` records.
+    ///
+    /// `None` means that the agent must be refused, and nothing listed. This log was restored with a whole site, and
+    /// the database is not its copy but the original's (N9).
     pub fn inventory(
         &mut self,
         facts: Facts<'_>,
@@ -204,12 +213,7 @@ impl LossMachine {
         report: &Report,
         most: usize,
     ) -> Option<Changes> {
-        let (
-            machine,
-            Report {
-                identity, low_water, ..
-            },
-        ) = (facts.machine, report);
+        let (machine, identity, low_water) = (facts.machine, &report.identity, &report.low_water);
         let is_other = facts.holder(name).is_some_and(|holder| holder != *identity);
         let cleared = machine.durable_state().cleared.as_ref();
         let is_restored_site = cleared.is_some_and(|cleared| cleared.position == DurableState::NOTHING_LOST);
@@ -218,18 +222,14 @@ impl LossMachine {
         }
         let oldest = facts.archive.first_attempt(machine.lineage(), Floor::default());
         let since = known_since(machine, *low_water, oldest, facts.archive.has_dropped());
-        // A lost tail may have listed a settled loss again, so a position in it is no evidence of a correction.
-        let position = Some(report.position).filter(|at| !self.lost_tail.contains(name, *at));
-        let inventory = Inventory::new(
-            machine,
-            (name.clone(), *identity),
-            (*low_water, position.unwrap_or(0), since),
-            (report.missing.clone(), report.first_omitted.as_ref()),
-            report.lacks_newest,
-        );
+        let mut inventory = Inventory::of(machine, name, report, since);
+        // The part of the log that is gone may have listed a settled loss again, so a position in it proves no correction.
+        if self.lost_tail.contains(name, report.position) {
+            inventory.position = 0;
+        }
         let (mut records, is_old_copy) = facts.losses.plan(&inventory);
-        // A span is listed only while a loss is news, so it must not be what an interruption leaves out.
-        records.sort_by_key(|one| one.loss.as_ref().is_none_or(|loss| loss.until.is_none()));
+        // Time ranges come first. They are listed only beside a new loss, so a repeat after an interruption would omit them.
+        records.sort_by_key(|one| one.loss.as_ref().is_none_or(|loss| Kind::of(loss) == Kind::Lost));
         let is_joining = !is_old_copy && !records.is_empty();
         let is_old_copy = (records.len() <= most).then_some(is_old_copy);
         records.truncate(most);
@@ -271,34 +271,25 @@ impl LossMachine {
             && !hazards(facts.machine).any(|(_, loss)| lacks(&loss))
     }
 
-    /// A23: takes what a database remembers of other logs, and returns the records to write. An older agent gives no
-    /// `evidence`; any other gives the log that it is joining, and one for each other log. `None` if this log has
-    /// replaced that one meanwhile: the report leaves it out, as if the database had never had it.
-    pub fn other_logs(
+    /// Takes what a database remembers of other logs (A23), and returns the records to write.
+    ///
+    /// `None` means that the agent is joining another log than this one, and must begin again. Its report leaves that log
+    /// out, and would look as if the database had never used it.
+    pub fn compare_logs(
         &mut self,
         facts: Facts<'_>,
         name: &Name,
-        (logs, evidence): Remembered,
-        is_first: bool,
+        report: LogsReport,
     ) -> Option<Vec<LossRecord>> {
-        if evidence
-            .as_ref()
-            .is_some_and(|(log, _)| *log != facts.machine.lineage())
-        {
+        if report.joining.is_some_and(|log| log != facts.machine.lineage()) {
             return None;
         }
-        self.database(facts, name).tells_marks = evidence.is_some();
-        let reporter = Some((name, is_first && evidence.is_some()));
-        match evidence {
-            Some((_, evidence)) => {
-                let all = logs
-                    .into_iter()
-                    .zip(evidence)
-                    .map(|((log, remains), more)| (log, remains, more));
-                self.other_logs.note_evidence(name, all.collect(), is_first);
-            }
-            None => self.other_logs.note(name, logs, is_first),
-        }
+        self.database(facts, name).tells_marks = report.joining.is_some();
+        let reporter = Some(Reporter {
+            name,
+            is_new_copy: report.is_new_copy(),
+        });
+        self.other_logs.take(name, report);
         let own = OwnLog {
             began: log_began(facts.machine, facts.now),
             former: &facts.machine.durable_state().former,
@@ -312,14 +303,16 @@ impl LossMachine {
         )
     }
 
-    /// The logs that the databases may note as closed, once the list is durable.
+    /// The earlier logs of which everything is settled. Once the list is durable, the databases may store them as
+    /// *closed*, so that a later coordinator does not list them again.
     #[must_use]
     pub fn closed_logs(&self, facts: Facts<'_>) -> Vec<Lineage> {
         self.other_logs
             .closed(facts.losses, &facts.machine.durable_state().former)
     }
 
-    /// A17: whether no coordinator seems to end this prepared branch of another log.
+    /// Whether this prepared branch of another log needs an operator, because its own coordinator should have ended it
+    /// (A17).
     #[must_use]
     pub fn is_orphan(&self, facts: Facts<'_>, branch: &BranchId) -> bool {
         let is_inherited =
@@ -327,21 +320,7 @@ impl LossMachine {
         is_inherited && branch.created + SWEEP_GRACE_MS < facts.now || branch.deadline + ORPHAN_MS < facts.now
     }
 
-    /// As [`LossMachine::claim_keys`]. Whether an agent has given the word of A24 makes no difference.
-    ///
-    /// # Errors
-    /// If an earlier transaction may have used one of the keys.
-    #[deprecated(note = "use claim_keys")]
-    pub fn claim(
-        &mut self,
-        facts: Facts<'_>,
-        execute: &Execute,
-        _is_visible: impl Fn(Xid, &Name) -> bool,
-    ) -> Result<(), (KeyRefusal, LostKey)> {
-        self.claim_keys(facts, execute)
-    }
-
-    /// A16: notes the keys of a new transaction.
+    /// Notes the business keys of a new transaction, before it begins (A16).
     ///
     /// # Errors
     /// If an earlier transaction may have used one of them.
@@ -359,9 +338,9 @@ impl LossMachine {
             let own = view.branches.iter().find(|one| one.participant == *name)?;
             Some(own.state == BranchState::Committing && xa::is_early(own.operation.0.as_deref()?))
         };
-        let refusal = match listed.map(|loss| loss.until) {
-            Some(Some(_)) => KeyRefusal::Doubted,
-            Some(None) => KeyRefusal::Lost,
+        let refusal = match listed.map(Kind::of) {
+            Some(Kind::Lost) => KeyRefusal::Lost,
+            Some(_) => KeyRefusal::Doubted,
             // After an early answer, which no record shows, the application may have deleted the key. Only the proof
             // tells that from a loss.
             None if may_have_answered() == Some(true) => KeyRefusal::Unconfirmed,
@@ -379,14 +358,10 @@ pub fn hazards(machine: &Coordinator) -> impl Iterator<Item = (Xid, Loss)> {
         let view = machine.view_of_attempt(*xid)?;
         let own = view.branches.iter().find(|one| one.participant == *name)?;
         let hazard = is_branch_list(own.operation.0.as_deref()?);
-        hazard.then(|| {
-            (
-                *xid,
-                Loss {
-                    hazard,
-                    ..of_view(&view, name)
-                },
-            )
-        })
+        let loss = Loss {
+            hazard,
+            ..of_view(&view, name)
+        };
+        hazard.then_some((*xid, loss))
     })
 }

@@ -1,7 +1,8 @@
 //! Compares what the databases remember of a log that is lost, wholly or since a backup (A23).
 //!
 //! No inventory can show that a database lacks commits which the log has lost too. Only another database can. This file
-//! decides which logs are lost, and `comparison` what follows for each database.
+//! decides which logs are lost, and `comparison` what follows for each database. Several coordinators may share a
+//! database, so an unknown log is not always a lost one.
 
 mod comparison;
 
@@ -15,7 +16,8 @@ use covenant_rules::coordinator::Coordinator;
 use covenant_rules::{Floor, Lineage, Name, TransactionId, UnixMillis};
 
 use crate::commits::log_created;
-use crate::list::{Losses, OLDER, REPLACED};
+use crate::kind::Kind;
+use crate::list::Losses;
 use crate::time::timestamp;
 pub(crate) use comparison::Compared;
 use comparison::{Comparison, withdraw_doubts};
@@ -32,15 +34,12 @@ pub const MAX_DATABASES: usize = 2_048;
 /// How far the clock of a lost coordinator may have been ahead of its successor's.
 const CLOCKS_MS: UnixMillis = 60_000;
 
-const REPLACED_DETAIL: &str = "the databases have worked with another log until this time, and this coordinator lacks its \
-    outcomes and events. Start the coordinator on that log if it exists. If it is lost, or is another coordinator's, settle this entry";
-
-/// What a database remembers of one log.
+/// What a database remembers of one log: its marks, and the branches that are still there.
 #[derive(Clone, Debug, Default)]
 pub struct Remains {
     /// Every commit below it is in this copy of the database.
     pub low_water: Floor,
-    /// When the marks were last stored. Older agents do not store that.
+    /// When its agent last stored its marks, by that log's clock. `None` if it was an agent before 0.1.4.
     pub stored: Option<UnixMillis>,
     /// Whether it has acknowledged a commit.
     pub has_commits: bool,
@@ -51,14 +50,14 @@ pub struct Remains {
 }
 
 impl Remains {
-    /// The log was in use, and this copy of the database was the current one, at this time. A prepared branch shows
-    /// neither, because libraries go on preparing with a cached answer after a coordinator has died.
+    /// The latest time at which that log certainly worked with this copy, or 0. A prepared branch does not count,
+    /// because libraries go on preparing with a cached answer after a coordinator has died.
     fn reach(&self) -> UnixMillis {
         let created = self.proven.iter().map(|one| one.created);
         created.chain(self.stored).max().unwrap_or(0)
     }
 
-    /// Adds an earlier report, because an operator may have ended branches or deleted proofs since.
+    /// Adds an earlier report of the same copy, because an operator may have ended branches or deleted proofs since.
     fn keep(&mut self, earlier: Self) {
         self.low_water = self.low_water.max(earlier.low_water);
         self.stored = self.stored.max(earlier.stored);
@@ -76,14 +75,42 @@ impl Remains {
 /// What else a database remembers of one log, since 0.1.5.
 #[derive(Clone, Debug, Default)]
 pub struct Evidence {
-    /// From this mark on, it has stored the partners of every deleted proof. `None` if an older version stored its mark.
+    /// The mark from which on it has stored the partners of every proof that it deleted. `None` if an agent before
+    /// 0.1.5 has stored the low-water mark, so that `partners` may be incomplete.
     pub since: Option<Floor>,
     /// What it has shared with each other database.
     pub partners: Partners,
-    /// Whether a later log has closed this one.
+    /// Whether a later log has replaced this one, and an operator has settled all that followed from it.
     pub is_closed: bool,
     /// Whether its agent was told that this is another coordinator's log.
     pub is_shared: bool,
+}
+
+/// What one database remembers of the logs other than the coordinator's.
+#[derive(Clone, Debug, Default)]
+pub struct LogsReport {
+    /// Those logs. One that is left out is forgotten for this database.
+    pub logs: Vec<(Lineage, Remains)>,
+    /// More about each of them. It is empty if the agent is older than 0.1.5.
+    pub evidence: BTreeMap<Lineage, Evidence>,
+    /// The log that the agent is joining. `None` if the agent is older than 0.1.5.
+    pub joining: Option<Lineage>,
+    /// Whether the database has no marks of the coordinator's log yet.
+    pub is_first: bool,
+}
+
+impl LogsReport {
+    /// Whether this may be another copy than the one that reported before, so that earlier reports must not count.
+    pub(crate) fn is_new_copy(&self) -> bool {
+        self.is_first && self.joining.is_some()
+    }
+}
+
+/// The database whose report has just arrived.
+#[derive(Clone, Copy)]
+pub(crate) struct Reporter<'a> {
+    pub(crate) name: &'a Name,
+    pub(crate) is_new_copy: bool,
 }
 
 /// The coordinator's own log.
@@ -112,17 +139,21 @@ pub fn log_began(machine: &Coordinator, now: UnixMillis) -> UnixMillis {
 /// The reports of all databases since the coordinator's start.
 #[derive(Clone, Debug, Default)]
 pub struct OtherLogs {
+    /// Every log that the last report of some database names.
     logs: BTreeMap<Lineage, Log>,
+    /// Every database that has reported, even with no log. At most [`MAX_DATABASES`].
     reporters: BTreeSet<Name>,
 }
 
+/// What the databases have reported about one log.
 #[derive(Clone, Debug, Default)]
 struct Log {
     databases: BTreeMap<Name, Remains>,
     evidence: BTreeMap<Name, Evidence>,
-    /// Whether a database has stored new marks between two reports.
+    /// Whether a database has stored new marks between two reports, so that somebody still writes this log.
     has_advanced: bool,
-    /// Whether a database had it before it met this log. One that came later cannot be what this log has replaced.
+    /// Whether a database used it before it met the coordinator's log. If not, the coordinator's cannot have replaced
+    /// it.
     came_first: bool,
 }
 
@@ -145,7 +176,7 @@ impl Log {
         (self.databases.keys()).all(|name| self.evidence.get(name).is_some_and(|one| one.is_closed))
     }
 
-    /// Whether something has committed under it, and a successor would have closed it and has not.
+    /// Whether something has committed under it, and it is not closed although its agents are new enough to store that.
     fn is_open(&self) -> bool {
         let is_used = self.has_commits() && self.has_time()
             || self.databases.values().any(|one| !one.proven.is_empty())
@@ -157,18 +188,15 @@ impl Log {
         self.databases.values().map(Remains::reach).max().unwrap_or(0)
     }
 
-    /// Whether it belongs to another coordinator that shares the databases.
+    /// Whether it belongs to another coordinator: an agent was told so, or it was in use after the own log began.
     fn is_alive(&self, own: &OwnLog<'_>) -> bool {
         self.is_shared() || self.reach() > own.began + if self.has_advanced { 0 } else { CLOCKS_MS }
     }
 }
 
-fn id(prefix: &str, log: Lineage) -> String {
-    format!("{prefix}{:016x}", log.0 >> 64)
-}
-
+/// Whether the list says that this log was replaced, even if that is settled.
 fn is_listed(losses: &Losses, log: Lineage) -> bool {
-    losses.with_id(id(REPLACED, log)).next().is_some()
+    losses.with_id(Kind::replaced(log).id()).next().is_some()
 }
 
 fn open(loss: Loss) -> LossRecord {
@@ -186,9 +214,20 @@ fn withdrawn(record: &LossRecord) -> LossRecord {
 }
 
 impl OtherLogs {
-    /// Takes the report of one database. It forgets the logs that the report leaves out.
-    /// `is_first` says that the database has no marks of the coordinator's own log yet.
-    pub fn note(&mut self, database: &Name, reported: Vec<(Lineage, Remains)>, is_first: bool) {
+    /// Takes the report of an agent before 0.1.5, which has only [`LogsReport::logs`] and [`LogsReport::is_first`].
+    pub fn note(&mut self, database: &Name, logs: Vec<(Lineage, Remains)>, is_first: bool) {
+        self.take(
+            database,
+            LogsReport {
+                logs,
+                is_first,
+                ..LogsReport::default()
+            },
+        );
+    }
+
+    /// Replaces a database's last report.
+    pub(crate) fn take(&mut self, database: &Name, mut report: LogsReport) {
         if self.reporters.len() >= MAX_DATABASES && !self.reporters.contains(database) {
             return;
         }
@@ -198,9 +237,18 @@ impl OtherLogs {
             Some((*lineage, log.databases.remove(database)?))
         };
         let mut before = BTreeMap::from_iter(self.logs.iter_mut().filter_map(take));
-        for (lineage, mut remains) in reported {
+        if report.is_new_copy() {
+            before.clear();
+        }
+        for (lineage, mut remains) in report.logs {
             let log = self.logs.entry(lineage).or_default();
-            log.came_first |= is_first;
+            log.came_first |= report.is_first;
+            log.evidence.extend(
+                report
+                    .evidence
+                    .remove(&lineage)
+                    .map(|one| (database.clone(), one)),
+            );
             if let Some(earlier) = before.remove(&lineage) {
                 log.has_advanced |= earlier.stored < remains.stored;
                 remains.keep(earlier);
@@ -208,31 +256,6 @@ impl OtherLogs {
             log.databases.insert(database.clone(), remains);
         }
         self.logs.retain(|_, log| !log.databases.is_empty());
-    }
-
-    /// As [`OtherLogs::note`], for a database that stores its partners.
-    pub(crate) fn note_evidence(
-        &mut self,
-        database: &Name,
-        reported: Vec<(Lineage, Remains, Evidence)>,
-        is_first: bool,
-    ) {
-        // This may be another copy than the one that reported before.
-        for log in self.logs.values_mut().filter(|_| is_first) {
-            log.databases.remove(database);
-        }
-        let split = |(log, remains, evidence)| ((log, remains), (log, evidence));
-        let (remains, evidence): (_, Vec<_>) = reported.into_iter().map(split).unzip();
-        self.note(database, remains, is_first);
-        for (lineage, evidence) in evidence {
-            if let Some(log) = self
-                .logs
-                .get_mut(&lineage)
-                .filter(|log| log.databases.contains_key(database))
-            {
-                log.evidence.insert(database.clone(), evidence);
-            }
-        }
     }
 
     /// Whether an agent was told that this is another coordinator's log.
@@ -243,35 +266,35 @@ impl OtherLogs {
     /// The logs that this one has replaced, and of which nothing waits for an operator.
     pub(crate) fn closed(&self, losses: &Losses, former: &[Lineage]) -> Vec<Lineage> {
         let is_closed = |log: &Lineage| {
-            let entries = [REPLACED, OLDER].map(|prefix| losses.with_id(id(prefix, *log)));
+            let entries = [Kind::replaced(*log), Kind::behind(*log)].map(|kind| losses.with_id(kind.id()));
             (former.contains(log) || is_listed(losses, *log))
                 && entries.into_iter().flatten().all(|one| one.settled)
         };
         self.logs.keys().copied().filter(is_closed).collect()
     }
 
-    /// Returns the records to write, in order.
+    /// Compares all databases, and returns the records that bring the list up to date, in order.
     #[must_use]
     pub fn plan(&self, losses: &Losses, own: &OwnLog<'_>) -> Vec<LossRecord> {
         self.plan_after(losses, own, own.has_attempt, None, &mut Compared::default())
     }
 
-    /// `has_commit` says whether the log has exactly this attempt. `reporter` has just reported, and says whether it
-    /// has met this log for the first time. `compared` spares the pairs that its report cannot have changed.
+    /// As [`OtherLogs::plan`]. `has_commit` says whether the own log has exactly this attempt. With a `reporter`, only
+    /// the pairs that its report can have changed since `compared` are compared again.
     pub(crate) fn plan_after(
         &self,
         losses: &Losses,
         own: &OwnLog<'_>,
         has_commit: &dyn Fn(Lineage, Floor) -> bool,
-        reporter: Option<(&Name, bool)>,
+        reporter: Option<Reporter<'_>>,
         compared: &mut Compared,
     ) -> Vec<LossRecord> {
-        let (lost, cleared) = self.sort(losses, own);
+        let (lost, not_ours) = self.sort(losses, own);
         let (mut changes, mut before) = (Vec::new(), std::mem::take(compared));
-        for (lineage, _) in cleared {
-            let entries = losses.with_id(id(REPLACED, lineage));
+        for (lineage, _) in not_ours {
+            let entries = losses.with_id(Kind::replaced(lineage).id());
             changes.extend(entries.filter(|one| !one.settled).map(withdrawn));
-            for entry in losses.with_id(id(OLDER, lineage)) {
+            for entry in losses.with_id(Kind::behind(lineage).id()) {
                 changes.extend(withdraw_doubts(losses, entry));
             }
         }
@@ -279,10 +302,8 @@ impl OtherLogs {
             let is_former = own.former.contains(&lineage);
             if !is_former && log.has_commits() && !is_listed(losses, lineage) {
                 changes.push(open(Loss {
-                    id: id(REPLACED, lineage),
                     until: Some(timestamp(log.reach())),
-                    detail: REPLACED_DETAIL.into(),
-                    ..Loss::default()
+                    ..Kind::replaced(lineage).entry()
                 }));
             }
             // The databases of a log that may still be written were read at different moments.
@@ -294,19 +315,25 @@ impl OtherLogs {
                     lineage,
                     log,
                 };
-                comparison.run(&self.reporters, reporter, (&mut before, compared), &mut changes);
+                let summaries =
+                    comparison.run(&self.reporters, reporter, before.remove(&lineage), &mut changes);
+                compared.insert(lineage, summaries);
             }
         }
         changes
     }
 
-    /// The logs that this one may have replaced, and those that are other coordinators' concern.
+    /// The logs that this one may have replaced, and then those that belong to other coordinators. Some are neither.
     fn sort(&self, losses: &Losses, own: &OwnLog<'_>) -> (Vec<Entry<'_>>, Vec<Entry<'_>>) {
         let all = self.logs.iter().map(|(lineage, log)| (*lineage, log));
         let (former, foreign): (Vec<_>, Vec<_>) = all.partition(|(lineage, _)| own.former.contains(lineage));
         // A log that another coordinator has closed is that one's past.
         let has_neighbour = foreign.iter().any(|(_, log)| log.is_alive(own));
-        let is_settled = |lineage| losses.with_id(id(REPLACED, lineage)).any(|one| one.settled);
+        let is_settled = |lineage| {
+            losses
+                .with_id(Kind::replaced(lineage).id())
+                .any(|one| one.settled)
+        };
         let is_others = |(lineage, log): &Entry<'_>| {
             log.is_alive(own) || has_neighbour && log.is_closed() && !is_settled(*lineage)
         };

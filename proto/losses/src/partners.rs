@@ -45,7 +45,7 @@ pub fn write_release(release: &Release) -> v1::ReleaseProofsResponse {
     }
 }
 
-/// The answer to a question about `count` proofs.
+/// The answer to a question about `count` proofs. A proof that it does not mention is kept.
 #[must_use]
 pub fn read_release(answer: &v1::ReleaseProofsResponse, count: usize) -> Release {
     let mut fates = vec![Fate::Keep; count];

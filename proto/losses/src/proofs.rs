@@ -1,4 +1,7 @@
 //! Decides when a proof is no longer evidence, and what its database must store in its place (A10).
+//!
+//! If the log is lost, a proof is all that shows that a transaction committed. So it stays while any other branch of
+//! that transaction may still be prepared.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +17,14 @@ use crate::machine::{Facts, LossMachine};
 /// doubt on whichever database had swept a moment later. Its end loses no evidence.
 const PARTNER_WAIT_MS: UnixMillis = 10_000;
 
-/// A proof that is still kept this long after the decision waits for a replica that has stopped.
-const STRANDED_MS: UnixMillis = 5_000;
+/// A proof that is still kept for an XA resource this long after the decision waits for an application that has
+/// stopped.
+const RESOURCE_WAIT_MS: UnixMillis = 5_000;
 
 impl LossMachine {
-    /// Judges proofs of a database that has stored the mark `low_water`. Each comes with its transaction, if the log has it.
+    /// Says which proofs of the database `name` may be deleted, and which partners it must store in the same
+    /// transaction. `low_water` is the mark that it has stored. Each proof comes with its transaction, if the log has
+    /// that.
     pub fn release(
         &mut self,
         facts: Facts<'_>,
@@ -69,7 +75,7 @@ impl LossMachine {
             };
             if is_needed || is_listed || !is_finished {
                 // The database notes it under its own name, so that it casts no doubt on those whose marks pass it.
-                if is_finished && others().any(is_resource) && decided + STRANDED_MS < facts.now {
+                if is_finished && others().any(is_resource) && decided + RESOURCE_WAIT_MS < facts.now {
                     partners.entry(name).or_default().add(commit);
                 }
                 fates.push(Fate::Keep);
@@ -85,7 +91,8 @@ impl LossMachine {
         Release { fates, partners }
     }
 
-    /// The mark that a database has stored, unless it is of no use to wait for a higher one.
+    /// The mark that this database has stored. `None` if nobody may wait for it to rise, because its agent does not
+    /// report it or a loss holds it back.
     fn awaited_mark(&self, facts: Facts<'_>, name: &Name) -> Option<Floor> {
         let known = self.databases.get(name);
         let is_older = facts.is_connected(name) && known.is_none_or(|one| !one.tells_marks);

@@ -1,7 +1,10 @@
-//! Keeps the last scan of each resource manager, and decides what a branch's absence from one means (X9).
+//! Keeps the last scan of each XA resource, and decides what a branch's absence from one means (X9).
 //!
-//! XA gives a resource manager no identity, and two may have got one name by mistake. So the scans are kept apart by the
-//! address that their replicas give. Two addresses may also lead to one resource manager, so none is refused.
+//! An XA resource has no agent. Each *replica*, a running copy of the application that uses it, *scans* it instead: it
+//! lists the prepared branches every 2 s.
+//!
+//! XA gives a resource manager no identity, and two may have got one name by mistake. So the scans are kept apart by
+//! the address that their replicas give. Two addresses may also lead to one resource manager, so none is refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +25,7 @@ const LONGEST_SCAN_MS: UnixMillis = 15_000;
 pub struct Scan {
     /// Where the resource manager is. Empty if the replica does not know.
     pub address: String,
-    /// A time of the coordinator's before the call, if the replica gives one.
+    /// A reading of the coordinator's clock from before the call. Older libraries give none.
     pub after: Option<UnixMillis>,
     /// Whether the replica stops now.
     pub is_last: bool,
@@ -35,11 +38,12 @@ pub struct Scan {
 #[derive(Clone, Debug)]
 struct Kept {
     scan: Scan,
-    /// When it arrived, by the wall clock and since the coordinator's start.
+    /// When it arrived: the wall clock, and the coordinator's uptime.
     at: (UnixMillis, Millis),
 }
 
 impl Kept {
+    /// Whether its replica has stopped, and has left no branch of Covenant there.
     fn has_left(&self) -> bool {
         self.scan.is_last && self.scan.branches.iter().all(|one| one.transaction_id.is_empty())
     }
@@ -50,7 +54,8 @@ impl Kept {
 pub struct Scans(BTreeMap<Name, Vec<Kept>>);
 
 impl Scans {
-    /// Takes a scan, and returns the branches of all resource managers with this name.
+    /// Replaces the last scan of the same resource manager, and returns the branches of all those with this name. `at`
+    /// is the wall clock and the coordinator's uptime.
     pub fn note(
         &mut self,
         name: &Name,
@@ -96,7 +101,8 @@ impl Scans {
         branches.map(|one| &*one.transaction_id).collect()
     }
 
-    /// Whether the scans would list any branch that was prepared before this time, and has not ended.
+    /// Whether a branch that was prepared before `time` and has not ended is certainly in the scans. That needs a whole
+    /// scan that began later, at every address that was still being scanned around that time.
     pub(crate) fn are_after(&self, name: &Name, time: UnixMillis) -> bool {
         let is_after = |one: &Kept| {
             let began = one.scan.after.unwrap_or(one.at.0.saturating_sub(LONGEST_SCAN_MS));

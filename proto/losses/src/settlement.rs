@@ -29,7 +29,7 @@ pub enum Obstacle {
 /// What the driver does before it asks for the next step. If that fails, so does the command.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// It pauses.
+    /// It waits a moment.
     Wait,
     /// It has this database's agent insert the keys or, for a reversal, delete them.
     Correct(Name, Vec<UsedKey>),
@@ -40,9 +40,10 @@ pub enum Step {
     Done(Vec<String>),
 }
 
-/// One command that is under way.
+/// One operator's command to settle losses, while it is under way. It is not stored.
 #[derive(Clone, Debug)]
 pub struct Settling {
+    /// The ids that the operator has named. Once the list has been read, only those that were on it.
     ids: BTreeSet<String>,
     request: SettleLossesRequest,
     /// The databases whose keys are corrected.
@@ -52,9 +53,11 @@ pub struct Settling {
 
 #[derive(Clone, Debug)]
 enum State {
+    /// Nothing is written yet.
     Open,
+    /// The records are durable. These databases lacked or shared the commits.
     Written(BTreeSet<Name>),
-    /// The number of sweeps that each database must reach, and the end of the wait.
+    /// The count of sweeps that each of those must reach, and the uptime at which the command stops waiting for that.
     Storing(Vec<(Name, u64)>, Millis),
 }
 
@@ -80,6 +83,7 @@ impl Settling {
         })
     }
 
+    /// The record that settles this entry.
     fn record(&self, loss: Loss) -> LossRecord {
         // This is shown only if the loss is listed again.
         let how = match self.request.settlement() {
@@ -96,7 +100,8 @@ impl Settling {
 }
 
 impl LossMachine {
-    /// The next step of a settlement. `has_agent` says whether an agent reports under a name, even without a session.
+    /// The next step of a settlement. Call it until it gives [`Step::Done`]. `has_agent` says whether an agent reports
+    /// under a name, even without a session.
     ///
     /// # Errors
     /// If the command is refused.
@@ -133,6 +138,7 @@ impl LossMachine {
         })
     }
 
+    /// The steps until the records are written. `is_gone` says that a name is retired, and no agent has come for it.
     fn settle_open(
         &self,
         facts: Facts<'_>,
@@ -190,13 +196,13 @@ impl LossMachine {
     }
 }
 
+/// The business keys of these losses, by the database that has the table with them.
 fn keys_of(found: &[(Option<Xid>, Loss)]) -> BTreeMap<Name, Vec<UsedKey>> {
     let mut keys = BTreeMap::<_, Vec<_>>::new();
-    for (database, key, id) in BTreeSet::from_iter(
-        found
-            .iter()
-            .map(|(_, one)| (&one.key_database, &one.key, &one.id)),
-    ) {
+    let used = found
+        .iter()
+        .map(|(_, one)| (&one.key_database, &one.key, &one.id));
+    for (database, key, id) in BTreeSet::from_iter(used) {
         if let Ok(name) = Name::new(database) {
             keys.entry(name).or_default().push(UsedKey {
                 key: key.clone(),

@@ -6,6 +6,7 @@ use covenant_agent::{BranchId, Undecided, Verdict};
 use covenant_rules::Name;
 use covenant_rules::coordinator::{Coordinator, View};
 
+use crate::kind::Kind;
 use crate::list::Losses;
 
 impl Losses {
@@ -13,11 +14,12 @@ impl Losses {
     #[must_use]
     pub fn casts_doubt_on(&self, name: &Name) -> bool {
         (self.open_from(Bound::Unbounded))
-            .any(|loss| loss.database.is_empty() || loss.database == name.as_str())
+            .any(|loss| matches!(Kind::of(loss), Kind::Replaced(_)) || loss.database == name.as_str())
     }
 }
 
-/// Whether the transaction of a branch that is prepared during a hold has certainly not committed with it.
+/// Whether this prepared branch is certainly no part of a committed transaction, so that a snapshot may lack its
+/// changes.
 #[must_use]
 pub fn is_uncommitted(machine: &Coordinator, name: &Name, branch: &BranchId, view: &View) -> bool {
     match Verdict::of_listed(branch, view, name) {

@@ -174,7 +174,7 @@ fn a15_what_was_not_acknowledged_is_left_to_its_hazard_once_the_agent_joins() {
 }
 
 #[test]
-fn a15_what_cannot_be_named_is_listed_as_a_span_of_time() {
+fn a15_what_cannot_be_named_is_listed_as_a_time_range() {
     let losses = &mut Losses::default();
     let mut inventory = lacking(5..5);
     (inventory.lacks_newest, inventory.known_since) = (true, Some(9_000));
@@ -185,16 +185,16 @@ fn a15_what_cannot_be_named_is_listed_as_a_span_of_time() {
     for record in losses.plan(&lacking(1..beyond)).0 {
         losses.apply(record);
     }
-    let span = losses.open_of("unlisted-1.1").next().unwrap();
+    let range = losses.open_of("unlisted-1.1").next().unwrap();
     assert_eq!(
-        (millis(span.time), millis(span.until)),
+        (millis(range.time), millis(range.until)),
         (Some(1_000), Some(2_000))
     );
     assert_eq!(losses.of_key(&orders(), "any key"), Some("unlisted-1.1"));
 }
 
 #[test]
-fn a15_a_span_is_withdrawn_by_a_newer_copy_and_not_by_a_still_older_one() {
+fn a15_a_range_is_withdrawn_by_a_newer_copy_and_not_by_a_still_older_one() {
     for (mark, listed) in [(6, ""), (4, "unknown-1.5")] {
         let (losses, mut inventory) = (&mut Losses::default(), lacking(5..5));
         (inventory.lacks_newest, inventory.known_since) = (true, Some(9_000));
@@ -204,4 +204,37 @@ fn a15_a_span_is_withdrawn_by_a_newer_copy_and_not_by_a_still_older_one() {
             (false, listed.into())
         );
     }
+}
+
+/// Logs have these, and an older version reads them after a downgrade.
+#[test]
+fn the_stored_ids_and_sentences_are_unchanged() {
+    let (mark, log) = (Floor { counter: 2, seq: 7 }, Lineage(0xab << 64 | 1));
+    for (kind, id) in [
+        (Kind::Unlisted(mark), "unlisted-2.7"),
+        (Kind::Expired(mark), "unknown-2.7"),
+        (Kind::behind(log), "older-00000000000000ab"),
+        (Kind::replaced(log), "log-00000000000000ab"),
+        (Kind::Suspected, ""),
+    ] {
+        let loss = Loss {
+            until: Some(timestamp(1)),
+            ..kind.entry()
+        };
+        assert_eq!((&*loss.id, Kind::of(&loss)), (id, kind));
+    }
+    let stored = include_str!("../stored-sentences.txt");
+    let mut written = vec![Kind::Suspected.entry().detail];
+    for (has_witness, is_full) in [(false, false), (false, true), (true, false), (true, true)] {
+        let found = kind::Comparisons { has_witness, is_full };
+        let detail = written.push_mut(found.detail()).clone();
+        assert_eq!(
+            kind::Comparisons::of(&Loss {
+                detail,
+                ..Loss::default()
+            }),
+            found
+        );
+    }
+    assert_eq!(written, Vec::from_iter(stored.lines()));
 }

@@ -99,7 +99,7 @@ impl Graph {
         let mut is_round_due = false;
         let rounds = BTreeSet::from_iter(edges.iter().map(|edge| edge.rounds.1));
         for round in rounds.into_iter().rev() {
-            for cycle in victims(nodes, &edges, (now, round), &standings) {
+            for cycle in victims(nodes, &edges, now, round, &standings) {
                 if cycle[0].wait.is_foreign() {
                     // Nothing else would make this coordinator look again when its timeout has passed.
                     let is_answered = cycle.iter().all(|edge| edge.rounds.1 == self.round);
@@ -220,7 +220,8 @@ impl Graph {
 fn victims<'a>(
     nodes: usize,
     edges: &[Edge<'a>],
-    (now, round): (u64, u64),
+    now: u64,
+    round: u64,
     standings: &BTreeMap<&str, Standing>,
 ) -> Vec<Vec<Edge<'a>>> {
     let mut edges = edges.to_vec();

@@ -98,7 +98,7 @@ impl Gate {
             }
             tokio::spawn(async move {
                 port.handle(tcp, remote, &control).await;
-                control.cut(crate::socket::CLOSED);
+                control.end(None);
                 drop(place);
             });
             Poll::Pending

@@ -98,10 +98,7 @@ impl Access {
             return Err(Denied::new("TOKEN_REFUSED", cause, NEW_TOKEN));
         }
         let identities = lines.iter().map(|token| token.identity.clone()).collect();
-        Ok((
-            Peer::known(identities, format!("token {}", &hash[..12])),
-            first.expires,
-        ))
+        Ok((Peer::known(identities, true, &hash[..12]), first.expires))
     }
 }
 

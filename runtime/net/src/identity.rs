@@ -224,11 +224,17 @@ pub struct Peer(Option<Arc<Known>>);
 struct Known {
     identities: Vec<Identity>,
     proof: String,
+    is_token: bool,
 }
 
 impl Peer {
-    pub(crate) fn known(identities: Vec<Identity>, proof: String) -> Self {
-        Self(Some(Arc::new(Known { identities, proof })))
+    pub(crate) fn known(identities: Vec<Identity>, is_token: bool, id: &str) -> Self {
+        let proof = format!("{} {id}", if is_token { "token" } else { "certificate" });
+        Self(Some(Arc::new(Known {
+            identities,
+            proof,
+            is_token,
+        })))
     }
 
     /// Who made this request; anonymous if the server has no [`Gate`](crate::Gate).
@@ -257,11 +263,7 @@ impl Peer {
             return Ok(());
         }
         let (who, needed) = (list(self.identities(), " and "), list(roles, " or "));
-        let way = if self
-            .0
-            .as_ref()
-            .is_some_and(|known| known.proof.starts_with("token"))
-        {
+        let way = if self.0.as_ref().is_some_and(|known| known.is_token) {
             "that identity came from a token (COVENANT_TOKEN, --token-file or `token` in --tls-dir), which wins over a \
              certificate: remove it, or use one with that role (`covenant pki issue ROLE NAME --token`)"
         } else {

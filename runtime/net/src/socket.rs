@@ -19,15 +19,13 @@ use crate::{Credentials, Denied};
 /// The maximum wait between two checks for expiry, because the wall clock can jump.
 const RECHECK_SECONDS: i64 = 60;
 
-/// The reason for a cut that only follows the end of the connection.
-pub(crate) const CLOSED: &str = "closed";
-
 /// Controls a socket from outside the task that uses it.
 #[derive(Default, Debug)]
 pub(crate) struct Control {
     is_admitted: AtomicBool,
     pub(crate) has_spoken: AtomicBool,
-    ended: OnceLock<String>,
+    /// Once it has ended: why this process has cut it, or `None` if it has just closed.
+    ended: OnceLock<Option<String>>,
     reader: AtomicWaker,
     writer: AtomicWaker,
     /// Wakes the task that supervises the connection.
@@ -57,7 +55,11 @@ impl Control {
 
     /// Makes every read and write fail from now on.
     pub(crate) fn cut(&self, why: impl ToString) {
-        self.ended.get_or_init(|| why.to_string());
+        self.end(Some(why.to_string()));
+    }
+
+    pub(crate) fn end(&self, why: Option<String>) {
+        self.ended.get_or_init(|| why);
         self.reader.wake();
         self.writer.wake();
         self.changed.notify_one();
@@ -66,13 +68,14 @@ impl Control {
 
     /// Why this process cut the connection; `None` if it is open, or just ended.
     pub(crate) fn why_cut(&self) -> Option<&str> {
-        self.ended.get().map(String::as_str).filter(|why| *why != CLOSED)
+        self.ended.get()?.as_deref()
     }
 
     /// Fails after a cut. The error is never a `Denied`, because a request sent before the cut may have run.
     pub(crate) fn check(&self) -> io::Result<()> {
         self.ended.get().map_or(Ok(()), |why| {
-            Err(io::Error::new(io::ErrorKind::ConnectionAborted, &**why))
+            let why = why.as_deref().unwrap_or("closed");
+            Err(io::Error::new(io::ErrorKind::ConnectionAborted, why))
         })
     }
 
@@ -120,7 +123,7 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        self.control.cut(CLOSED);
+        self.control.end(None);
     }
 }
 

@@ -47,7 +47,7 @@ impl Visitor {
         if verified.is_ok() {
             control.admit();
         }
-        let known = |one: Certificate| Peer::known(one.identities, format!("certificate {}", one.serial));
+        let known = |one: Certificate| Peer::known(one.identities, false, &one.serial.to_string());
         Self {
             gate: gate.clone(),
             control: Arc::clone(control),

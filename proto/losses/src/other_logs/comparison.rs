@@ -1,8 +1,8 @@
 //! Decides whether one database may lack commits of a lost log, by what another one remembers (A23).
 //!
-//! The other one has either the proof of each commit, or has stored that it shared the commit with this one. A proof does
-//! not name its databases, and an agent may just have been slow to store its mark. So the result is a doubt, and is
-//! listed as UNKNOWN.
+//! The other one has either the proof of each commit, or has stored that it shared the commit with this one. A proof
+//! does not name its databases, and an agent may just have been slow to store its mark. So the result is only a doubt:
+//! one entry for a time range ([`Kind::Behind`]), and one for each commit that can be named ([`Kind::Suspected`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,71 +13,60 @@ use covenant_proto::log::v1::LossRecord;
 use covenant_proto::v1::Loss;
 use covenant_rules::{Floor, Lineage, Name, UnixMillis};
 
-use super::{Log, OwnLog, Remains, id, open, withdrawn};
-use crate::list::{Losses, MAX_LOSSES, OLDER, REPLACED};
+use super::{Log, OwnLog, Remains, Reporter, open, withdrawn};
+use crate::kind::{Comparisons, Kind};
+use crate::list::{Losses, MAX_LOSSES};
 use crate::time::{millis, timestamp};
 
-/// The most transactions that are listed for one database. Its span of time covers the others.
+/// The most transactions that are listed for one database. Its time range covers the others.
 const MAX_NAMED: usize = 1_000;
 
 /// The same for all databases after one report. That leaves room in the log's backlog.
 const MAX_NAMED_AT_ONCE: usize = 10_000;
 
-/// A span names so many other databases in any case. Beyond that it names only those that have evidence about its own.
+/// A range lists the databases that it was compared with. Beyond this many, it lists only those that could cast doubt.
 const ALWAYS_NAMED: usize = 16;
 
-/// A doubt that names so many lasts until the log was replaced, so no further database can add to it.
+/// An unsettled range that lists this many is extended to the beginning of the own log, so no further database can add
+/// to it.
 const MAX_WITNESSES: usize = 64;
 
-const PARTNER_DETAIL: &str = "the log has lost the commits of this time. Another database has recorded commits together with this \
-    one, whose marks are from before them. Unless its agent stopped just then, it has gone back: compare your own tables and correct its keys";
-const SPAN_DETAIL: &str = "the log has lost the commits of this time, and another database has newer ones than this one. If it \
-    failed over or was restored, compare your own tables and correct its keys; if not, it lacks nothing";
-const FULL_DETAIL: &str = "the log has lost the commits of this time, and too many other databases have newer ones to compare \
-    them all. If this one failed over or was restored, compare your own tables and correct its keys; if not, it lacks nothing";
-/// Follows [`PARTNER_DETAIL`], which says more than [`FULL_DETAIL`] would.
-const FULL_ENDING: &str = ". There are too many other databases to compare them all";
-const NAMED_DETAIL: &str = "the log has lost this commit, and this database has no trace of it; check whether the transaction used it";
-
-/// Whether the comparison of a span stops. That of a settled span goes on until something reopens it.
-fn is_full(span: &Loss, stays_settled: bool) -> bool {
-    span.detail == FULL_DETAIL
-        || span.detail.ends_with(FULL_ENDING)
-        || span.participants.len() >= MAX_WITNESSES && !stays_settled
+/// Whether no further database is compared for this range. While it stays settled, it may list any number.
+fn is_full(range: &Loss, stays_settled: bool) -> bool {
+    Comparisons::of(range).is_full || range.participants.len() >= MAX_WITNESSES && !stays_settled
 }
 
-fn full_detail(span: &Loss) -> String {
-    match &*span.detail {
-        PARTNER_DETAIL => [PARTNER_DETAIL, FULL_ENDING].concat(),
-        _ => FULL_DETAIL.into(),
-    }
-}
-
-/// Takes an unsettled span off the list, with the transactions that were listed beside it.
-pub(super) fn withdraw_doubts(losses: &Losses, span: &LossRecord) -> Vec<LossRecord> {
-    let Some(Loss { database, .. }) = span.loss.as_ref().filter(|_| !span.settled) else {
+/// Takes an unsettled range off the list, with the transactions that were listed beside it.
+pub(super) fn withdraw_doubts(losses: &Losses, range: &LossRecord) -> Vec<LossRecord> {
+    let Some(Loss { database, .. }) = range.loss.as_ref().filter(|_| !range.settled) else {
         return Vec::new();
     };
-    let is_named = |loss: &Loss| loss.database == *database && loss.detail == NAMED_DETAIL;
+    let is_named = |loss: &Loss| loss.database == *database && Kind::of(loss) == Kind::Suspected;
     let named = losses
         .records()
-        .filter(|one| one.loss.as_ref().is_some_and(is_named));
-    named.chain([span]).map(withdrawn).collect()
+        .filter(|one| !one.settled && one.loss.as_ref().is_some_and(is_named));
+    named.chain([range]).map(withdrawn).collect()
 }
 
-/// What a database had reported of a log, as far as a later report of the same copy can differ.
-type Summary = (
-    Option<(Floor, Option<UnixMillis>, [usize; 2])>,
-    Option<(Option<Floor>, usize)>,
-);
+/// The parts of a database's report that can change. Two reports of one copy with equal summaries give the same result.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) struct Summary {
+    low_water: Option<Floor>,
+    stored: Option<UnixMillis>,
+    /// How many branches are proven, and how many prepared.
+    branches: Option<[usize; 2]>,
+    since: Option<Floor>,
+    partners: Option<usize>,
+}
 
-/// The logs whose databases were compared after the last report.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Compared(BTreeMap<Lineage, BTreeMap<Name, Summary>>);
+/// For each log that was compared after the last report, what each database had reported then.
+pub(crate) type Compared = BTreeMap<Lineage, BTreeMap<Name, Summary>>;
 
+/// Compares the databases' reports about the lost log `lineage`.
 pub(super) struct Comparison<'a> {
     pub(super) losses: &'a Losses,
     pub(super) own: &'a OwnLog<'a>,
+    /// Whether the own log has exactly this attempt, as it does if it was restored from a backup with that commit.
     pub(super) has_commit: &'a dyn Fn(Lineage, Floor) -> bool,
     pub(super) lineage: Lineage,
     pub(super) log: &'a Log,
@@ -86,11 +75,12 @@ pub(super) struct Comparison<'a> {
 /// One database of a pair.
 struct Side<'a> {
     remains: &'a Remains,
-    /// What it has stored about the other.
+    /// The commits that it has shared with the other, and whose proofs it has deleted. Empty unless both store
+    /// partners.
     partner: Partner,
-    /// The commits whose proofs it has kept for an XA resource.
-    stranded: Partner,
-    /// Below this mark it has deleted proofs without storing that, so only marks and times can be compared.
+    /// The finished commits whose proofs it still has, only because an XA resource may need them.
+    held: Partner,
+    /// Below this mark it has deleted proofs without storing their partners, so only marks and times can be compared.
     unnamed: Floor,
 }
 
@@ -103,12 +93,14 @@ impl Side<'_> {
 }
 
 impl Comparison<'_> {
-    fn span(&self, name: &Name) -> Option<&LossRecord> {
+    /// This database's entry for this log.
+    fn range(&self, name: &Name) -> Option<&LossRecord> {
         self.losses
             .entries
-            .get(&(id(OLDER, self.lineage), name.to_string()))
+            .get(&(Kind::behind(self.lineage).id(), name.to_string()))
     }
 
+    /// What `name` has stored about its commits with `other`.
     fn partner(&self, name: &Name, other: &Name) -> Option<Partner> {
         let partners = Some(&self.log.evidence.get(name)?.partners).filter(|all| !all.is_empty())?;
         partners
@@ -118,29 +110,32 @@ impl Comparison<'_> {
 
     fn summary(&self, name: &Name) -> Summary {
         let (remains, evidence) = (self.log.databases.get(name), self.log.evidence.get(name));
-        (
-            remains.map(|one| (one.low_water, one.stored, [one.proven.len(), one.prepared.len()])),
-            evidence.map(|one| (one.since, one.partners.len())),
-        )
+        Summary {
+            low_water: remains.map(|one| one.low_water),
+            stored: remains.and_then(|one| one.stored),
+            branches: remains.map(|one| [one.proven.len(), one.prepared.len()]),
+            since: evidence.and_then(|one| one.since),
+            partners: evidence.map(|one| one.partners.len()),
+        }
     }
 
-    /// Compares all pairs the first time. Later it compares only those of a `reporter` that has news.
+    /// Adds the records for `all` databases to `changes`, and returns the summaries for the next run. Given `earlier`
+    /// summaries, it compares only the pairs with the `reporter`, and only if that one has news.
     pub(super) fn run(
         &self,
         all: &BTreeSet<Name>,
-        reporter: Option<(&Name, bool)>,
-        (before, after): (&mut Compared, &mut Compared),
+        reporter: Option<Reporter<'_>>,
+        earlier: Option<BTreeMap<Name, Summary>>,
         changes: &mut Vec<LossRecord>,
-    ) {
-        let earlier = before.0.remove(&self.lineage);
-        let only = reporter.map(|(name, _)| name).filter(|_| earlier.is_some());
-        let known = after.0.entry(self.lineage).or_insert(earlier.unwrap_or_default());
-        let is_newcomer = |name| reporter == Some((name, true));
+    ) -> BTreeMap<Name, Summary> {
+        let only = reporter.map(|one| one.name).filter(|_| earlier.is_some());
+        let mut known = earlier.unwrap_or_default();
+        let is_newcomer = |name| reporter.is_some_and(|one| one.is_new_copy && one.name == name);
         match only {
             Some(name) => {
                 let summary = self.summary(name);
                 if known.insert(name.clone(), summary) == Some(summary) && !is_newcomer(name) {
-                    return;
+                    return known;
                 }
             }
             None => known.extend(all.iter().map(|name| (name.clone(), self.summary(name)))),
@@ -152,7 +147,7 @@ impl Comparison<'_> {
             if let Some(reporter) = only.filter(|_| is_recovered && !self.log.databases.contains_key(name)) {
                 match self.partner(reporter, name) {
                     Some(_) => only = None,
-                    None if self.span(name).is_none() => continue,
+                    None if self.range(name).is_none() => continue,
                     None => {}
                 }
             }
@@ -162,20 +157,24 @@ impl Comparison<'_> {
             let room = MAX_NAMED_AT_ONCE.min(MAX_LOSSES.saturating_sub(self.losses.entries.len()));
             changes.extend(self.of(name, is_newcomer(name), only, room.saturating_sub(changes.len())));
         }
+        known
     }
 
+    /// Whether an operator has dealt with the log's loss, by restoring its backup or by settling its entry.
     fn is_recovered(&self) -> bool {
-        let mut entry = self.losses.with_id(id(REPLACED, self.lineage));
+        let mut entry = self.losses.with_id(Kind::replaced(self.lineage).id());
         self.own.former.contains(&self.lineage) || entry.any(|one| one.settled)
     }
 
-    /// A database without marks of the log is empty or older than the log, unless it was added after the recovery.
+    /// Whether this database must be compared. One without marks of the log may be an empty or a very old copy. After
+    /// the recovery, it is taken for a newly added database, unless another names it as a partner.
     fn concerns(&self, name: &Name) -> bool {
         let databases = &self.log.databases;
         let knows_it = |other: &Name| self.partner(other, name).is_some();
         databases.contains_key(name) || !self.is_recovered() || databases.keys().any(knows_it)
     }
 
+    /// What can be compared of this pair, in the same order.
     fn sides<'a>(&self, pair: [(&Name, &'a Remains); 2]) -> [Side<'a>; 2] {
         let since = pair.map(|(name, _)| match self.log.databases.contains_key(name) {
             true => self.log.evidence.get(name)?.since,
@@ -187,13 +186,14 @@ impl Comparison<'_> {
             Side {
                 remains,
                 partner: since.and(self.partner(name, pair[1 - at].0)).unwrap_or_default(),
-                stranded: self.partner(name, name).unwrap_or_default(),
+                held: self.partner(name, name).unwrap_or_default(),
                 unnamed: since.unwrap_or(remains.low_water),
             }
         })
     }
 
-    /// The span that a comparison goes on with, and the changes that withdraw one which is not about this copy.
+    /// The entry that a comparison adds to. That is a new, settled one if the stored entry is about another copy of the
+    /// database. The second value then has the records that withdraw the stored one.
     fn earlier(&self, name: &Name, this: &Remains, is_newcomer: bool) -> (LossRecord, Vec<LossRecord>) {
         let new = LossRecord {
             settled: true,
@@ -202,8 +202,8 @@ impl Comparison<'_> {
         let has_reported =
             |other: &String| Name::new(other).is_ok_and(|name| self.log.databases.contains_key(&name));
         let is_newer =
-            |span: &Loss| millis(span.time) < this.stored && span.participants.iter().all(has_reported);
-        match self.span(name) {
+            |range: &Loss| millis(range.time) < this.stored && range.participants.iter().all(has_reported);
+        match self.range(name) {
             // This copy is from before the comparison, and from before any correction.
             Some(stored) if stored.settled && is_newcomer => (new, vec![withdrawn(stored)]),
             // The agent had reached the wrong copy.
@@ -214,36 +214,36 @@ impl Comparison<'_> {
         }
     }
 
-    /// Compares a copy with each other database only once, because the evidence changes when an operator deletes proofs.
-    /// Its span names those others, and is stored as settled if they showed nothing.
+    /// The records that follow from comparing `name` with `only` one other database, or with all. It names at most
+    /// `room` commits.
+    ///
+    /// Each pair is compared only once, because the evidence changes when an operator deletes proofs. So the entry
+    /// lists those others, and is stored even if they showed nothing, as a settled one.
     fn of(&self, name: &Name, is_newcomer: bool, only: Option<&Name>, room: usize) -> Vec<LossRecord> {
         let nothing = Remains::default();
         let this = self.log.databases.get(name).unwrap_or(&nothing);
         let (mut record, mut changes) = self.earlier(name, this, is_newcomer);
-        let mut span = record.loss.take().unwrap_or_else(|| Loss {
-            detail: SPAN_DETAIL.into(),
-            ..Loss::default()
-        });
+        let mut range = (record.loss.take()).unwrap_or(Kind::behind(self.lineage).entry());
         let others = match only.filter(|_| changes.is_empty()) {
             Some(only) => Vec::from_iter(self.log.databases.get_key_value(only)),
             None => self.log.databases.iter().collect(),
         };
-        let compared = span.participants.len();
+        let compared = range.participants.len();
         let (mut until, mut named) = (None, BTreeMap::<_, Vec<String>>::new());
         for (other_name, other) in others {
-            if is_full(&span, record.settled && until.is_none()) {
+            if is_full(&range, record.settled && until.is_none()) {
                 break;
             }
-            if other_name == name || span.participants.iter().any(|one| one == other_name.as_str()) {
+            if other_name == name || range.participants.iter().any(|one| one == other_name.as_str()) {
                 continue;
             }
             let [this, other] = self.sides([(name, this), (other_name, other)]);
-            if span.participants.len() >= ALWAYS_NAMED && !other.may_show_lack_of(this.remains) {
+            if range.participants.len() >= ALWAYS_NAMED && !other.may_show_lack_of(this.remains) {
                 continue;
             }
-            span.participants.push(other_name.to_string());
+            range.participants.push(other_name.to_string());
             if self.is_behind(this.remains, other.partner) {
-                span.detail = PARTNER_DETAIL.into();
+                Comparisons::note_witness(&mut range);
                 until = until.max(other.remains.stored).max(Some(other.partner.decided.0));
             }
             until = until.max(self.later_mark(this.remains, &other));
@@ -253,11 +253,12 @@ impl Comparison<'_> {
                 has.or_default().push(other_name.to_string());
             }
         }
-        if span.participants.len() == compared {
+        if range.participants.len() == compared {
             return changes;
         }
-        if is_full(&span, record.settled && until.is_none()) {
-            (until, span.detail) = (until.max(Some(self.own.began)), full_detail(&span));
+        if is_full(&range, record.settled && until.is_none()) {
+            until = until.max(Some(self.own.began));
+            Comparisons::note_full(&mut range);
         }
         for ((created, id, deadline), mut participants) in named.into_iter().rev().take(room.min(MAX_NAMED)) {
             participants.dedup();
@@ -267,25 +268,24 @@ impl Comparison<'_> {
                 time: Some(timestamp(created)),
                 until: Some(timestamp(deadline)),
                 participants,
-                detail: NAMED_DETAIL.into(),
-                ..Loss::default()
+                ..Kind::Suspected.entry()
             }));
         }
-        span.participants.sort();
+        range.participants.sort();
         record.settled &= until.is_none();
-        let until = until.max(millis(span.until)).max(this.stored).unwrap_or(0);
+        let until = until.max(millis(range.until)).max(this.stored).unwrap_or(0);
         record.loss = Some(Loss {
-            id: id(OLDER, self.lineage),
             database: name.to_string(),
             time: this.stored.map(timestamp),
             until: Some(timestamp(until)),
-            ..span
+            ..range
         });
         changes.push(record);
         changes
     }
 
-    /// Whether its mark has not passed what it has shared. A backup with the last of those commits has all, for A15.
+    /// Whether the mark of `this` is below commits that another database has `shared` with it. If the own log has the
+    /// last of them, it has them all, and the inventory finds what is lost.
     fn is_behind(&self, this: &Remains, shared: Partner) -> bool {
         let last = Floor {
             seq: shared.decided.1,
@@ -294,7 +294,8 @@ impl Comparison<'_> {
         this.low_water < shared.mark && !(self.has_commit)(self.lineage, last)
     }
 
-    /// When `other` stored a mark whose commits `this` may lack, and whose partners are not known.
+    /// If `other` has deleted proofs without storing partners, and `this` may lack those commits: when `other` stored
+    /// its mark.
     fn later_mark(&self, this: &Remains, other: &Side<'_>) -> Option<UnixMillis> {
         let (mark, stored) = (other.unnamed, other.remains.stored);
         let last = Floor {
@@ -316,7 +317,8 @@ impl Comparison<'_> {
         stored.filter(|_| is_later && !has_all && !(self.own.has_attempt)(self.lineage, last))
     }
 
-    /// The commits that `other` has proofs of, and `this` may lack.
+    /// The branches that `other` has a proof of, whose transactions have left no trace in `this` and are not in the own
+    /// log.
     fn lacking<'a>(&self, this: &Side<'_>, other: &Side<'a>) -> Vec<&'a BranchId> {
         if other.remains.proven.is_empty() {
             return Vec::new();
@@ -328,9 +330,8 @@ impl Comparison<'_> {
             this.partner.mark > other.partner.mark && one.created <= this.partner.created
                 || this.unnamed > other.remains.low_water && Some(one.created) < this.remains.stored
         };
-        let is_passed = |one: &BranchId| {
-            one.created <= other.stranded.created && other.stranded.mark <= this.remains.low_water
-        };
+        let is_passed =
+            |one: &BranchId| one.created <= other.held.created && other.held.mark <= this.remains.low_water;
         let is_lacking = |one: &&BranchId| {
             !known.contains(&one.transaction_id)
                 && !may_be_deleted(one)

@@ -55,6 +55,23 @@ fn remains(at: usize, steps: &[Step]) -> Remains {
     remains
 }
 
+impl OtherLogs {
+    fn note_evidence(&mut self, name: &Name, all: Vec<(Lineage, Remains, Evidence)>, is_first: bool) {
+        let split = |(log, remains, evidence)| ((log, remains), (log, evidence));
+        let (logs, evidence) = all.into_iter().map(split).unzip();
+        let joining = Some(Lineage(1));
+        self.take(
+            name,
+            LogsReport {
+                logs,
+                evidence,
+                joining,
+                is_first,
+            },
+        );
+    }
+}
+
 #[derive(Default)]
 struct Desk {
     logs: OtherLogs,
@@ -120,7 +137,7 @@ const SWEPT: [Step; 6] = [
 ];
 
 #[test]
-fn a23_every_commit_that_a_copy_lacks_is_named_or_in_its_span_and_equal_databases_are_not_doubted() {
+fn a23_every_commit_that_a_copy_lacks_is_named_or_in_its_range_and_equal_databases_are_not_doubted() {
     const STEPS: u32 = 7;
     let mut lost = 0;
     for history in 0..3_usize.pow(STEPS) {
@@ -369,14 +386,14 @@ fn a23_a_proof_that_waits_for_a_broker_casts_no_doubt_on_a_database_whose_mark_h
             remains(1, &SWEPT),
             evidence(Some(Floor::default())),
         );
-        let (_, stranded) = more.partners.pop_first().unwrap();
+        let (_, held) = more.partners.pop_first().unwrap();
         desk.logs.note_evidence(
             &name(0),
             vec![(LOG, remains(0, &SWEPT[..steps]), more.clone())],
             true,
         );
-        stock.proven.insert(branch(stranded.created));
-        more.partners.insert(Tag::of_pair("stock", "stock"), stranded);
+        stock.proven.insert(branch(held.created));
+        more.partners.insert(Tag::of_pair("stock", "stock"), held);
         desk.logs.note_evidence(&name(1), vec![(LOG, stock, more)], true);
         desk.plan();
         assert_eq!(desk.listed(), expected);
@@ -400,7 +417,10 @@ fn report_many(of: impl Fn(usize, &Name) -> (Remains, Evidence)) -> (Desk, usize
         let (remains, evidence) = of(at, &name);
         desk.logs
             .note_evidence(&name, vec![(LOG, remains, evidence)], is_first);
-        let reporter = Some((&name, is_first));
+        let reporter = Some(Reporter {
+            name: &name,
+            is_new_copy: is_first,
+        });
         for record in (desk.logs).plan_after(&desk.losses, &own, own.has_attempt, reporter, &mut compared) {
             assert!(is_first, "{record:?}");
             written += 1 + record.loss.as_ref().unwrap().participants.len();
@@ -433,9 +453,13 @@ fn a23_among_many_that_all_have_proofs_a_doubt_stops_growing_and_lasts_until_the
         remains.proven.insert(branch(100 + at as u64));
         (remains, evidence(Some(Floor::default())))
     });
-    let spans = Vec::from_iter(desk.open().into_iter().filter(|one| one.id.starts_with(OLDER)));
-    assert_eq!(spans.len(), 500);
-    assert!(spans.iter().all(|one| millis(one.until) == Some(BEGAN)));
+    let ranges = Vec::from_iter(
+        desk.open()
+            .into_iter()
+            .filter(|one| Kind::of(one) == Kind::behind(LOG)),
+    );
+    assert_eq!(ranges.len(), 500);
+    assert!(ranges.iter().all(|one| millis(one.until) == Some(BEGAN)));
     assert!(written < 500 * 500, "{written}");
 }
 

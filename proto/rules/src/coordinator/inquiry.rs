@@ -7,13 +7,13 @@ use crate::{Decision, Lineage, Name, Outcome, ToCoordinator, ToParticipant, Xid}
 /// The answer to an inquiry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum InquiryAnswer {
-    /// Q1, Q8.
+    /// A durable COMMIT names the asker, or the attempt is presumed to have committed (Q1, Q8).
     Commit,
-    /// Q3, Q7.
+    /// The attempt was aborted, has committed without the asker, or is presumed to have aborted (Q3, Q7).
     Abort,
-    /// Q6.
+    /// The attempt is running, and has no durable decision yet (Q6).
     Pending,
-    /// Q2, Q4, Q5, Q9; with an alarm unless a quarantined record is the cause.
+    /// The log may have lost the decision (Q2, Q4, Q5, Q9). There is an alarm unless a quarantined record is the cause.
     Unknown(Option<AlarmCode>),
 }
 

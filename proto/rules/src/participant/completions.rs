@@ -32,7 +32,7 @@ impl Participant {
         }
     }
 
-    /// P15, P22.
+    /// The commit is durable, so it is acknowledged, unless the attempt presumes commit (P15, P22).
     pub(super) fn committed(&mut self, now: Millis, xid: Xid) {
         let entry = self.entry(xid);
         assert!(
@@ -104,7 +104,7 @@ impl Participant {
         self.wake_others(xid);
     }
 
-    /// P19.
+    /// The record that ends a heuristic decision is durable, so FORGET is acknowledged (P19).
     pub(super) fn forgotten(&mut self, now: Millis, xid: Xid) {
         let entry = self.entry(xid);
         let State::Forgetting { what, request } = entry.state else {

@@ -214,7 +214,7 @@ impl Participant {
         }
     }
 
-    /// P8.
+    /// COMMIT for an unknown branch. Below the low-water mark its record was deleted, and otherwise it was lost (P8).
     fn commit_unknown(&mut self, xid: Xid) {
         if xid.is_below(self.floor(xid.lineage)) {
             self.send(ToCoordinator::Ack(xid));
@@ -317,14 +317,14 @@ impl Participant {
 
 /// What PREPARE means for a branch that is known.
 enum Row {
-    /// P16, P20, and P3 while it waits.
+    /// The branch is busy or finished, and no answer is due (P16, P20, and P3 while it waits).
     Nothing,
-    /// P11.
+    /// It is prepared, so YES is repeated (P11).
     Vote,
-    /// P17.
+    /// It has committed, so the acknowledgement is repeated (P17).
     Ack,
-    /// P18.
+    /// An operator has decided it, so that is reported again (P18).
     Report,
-    /// P21.
+    /// It was aborted, so the message raises an alarm and changes nothing (P21).
     PrepareAfterAbort,
 }

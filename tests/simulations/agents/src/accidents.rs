@@ -202,7 +202,7 @@ impl World {
         if losses.iter().any(|one| one.id == id.transaction_id.as_str()) {
             self.see("loss listed");
         } else if (self.has_expired || !is_retained) && losses.iter().any(|one| one.until.is_some()) {
-            self.see("span of time listed");
+            self.see("time range listed");
         } else {
             let excuses = self.excuses_for(database, id, is_retained);
             return self.excuse(&excuses, "a database lacks a commit, and nobody is told");

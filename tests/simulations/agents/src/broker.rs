@@ -132,8 +132,14 @@ impl World {
         let server = &mut self.servers[0];
         let (beside, times) = (&mut server.beside.0, (self.now, self.now - server.started));
         beside.rules.scans.note(&name(), scan, times);
-        let seen = (&mut beside.seen, &beside.abandoned);
-        let questions = scan::questions((&server.machine, &name()), seen, &listed, times);
+        let arrival = scan::Arrival {
+            machine: &server.machine,
+            name: &name(),
+            abandoned: &beside.abandoned,
+            now: times.0,
+            uptime: times.1,
+        };
+        let questions = arrival.questions(&mut beside.seen, &listed);
         for (one, question) in listed.into_iter().zip(questions) {
             let (transaction_id, created) = (one.0.transaction_id.clone(), Some(one.0.created));
             let request = FIRST_REQUEST + at as u64 * IDS_PER_CALLER + one.0.number;
@@ -162,7 +168,7 @@ impl World {
 
     pub(crate) fn instruct(&mut self, at: usize, listed: Listed, view: Option<&View>) -> Checked {
         let Some(view) = view else { return Ok(()) };
-        let mut instruction = scan::instruction((&self.servers[0].machine, &name()), &listed, view);
+        let mut instruction = scan::instruct(&self.servers[0].machine, &name(), &listed, view);
         let is_overdue = listed.0.deadline < self.now;
         let planted = match Verdict::of_listed(&listed.0, view, &name()) {
             Verdict::Undecided(Undecided::NotFound) if is_overdue => Some(Plant::ScanWithoutFence),

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use covenant_agent::joining::{Joining, Log};
 use covenant_agent::progress::Stop;
 use covenant_agent::{BranchId, Event, Overdue, inventory};
-use covenant_losses::{Evidence, Missing, Remains, Remembered, Report};
+use covenant_losses::{Evidence, LogsReport, Missing, Remains, Report};
 use covenant_rules::{AbortReason, Decision, Floor, Hello, Lineage, Lsn, Xid, coordinator};
 
 use crate::database::State;
@@ -153,9 +153,10 @@ impl World {
     }
 
     /// What the database remembers of other logs than `own`. The neighbour's agents know whose they are.
-    pub(crate) fn other_logs(&self, agent: usize, own: Lineage) -> Remembered {
+    pub(crate) fn other_logs(&self, agent: usize, own: Lineage) -> LogsReport {
         let process = &self.agents[agent];
-        let (database, mut logs, mut evidence) = (&self.databases[process.database], Vec::new(), Vec::new());
+        let (database, mut report) = (&self.databases[process.database], LogsReport::default());
+        let is_older = self.setup.has_older_agent && (process.server, process.database) == (0, 0);
         for (log, rows) in database.rows.0.iter().filter(|(log, _)| **log != own) {
             let of_log = |all: Vec<BranchId>| all.into_iter().filter(|id| id.log == *log).collect();
             let marks = database.marks_of(*log);
@@ -166,22 +167,23 @@ impl World {
                 proven: of_log(database.proofs()),
                 prepared: of_log(database.prepared()),
             };
-            logs.push((*log, remains));
-            evidence.push(Evidence {
+            report.logs.push((*log, remains));
+            let evidence = Evidence {
                 since: rows.coverage.since(marks.low_water),
                 partners: rows.partners.clone(),
                 is_closed: rows.closed_at == Some(rows.stored),
                 is_shared: process.server != 0,
-            });
+            };
+            report.evidence.extend((!is_older).then_some((*log, evidence)));
         }
-        let is_older = self.setup.has_older_agent && (process.server, process.database) == (0, 0);
-        (logs, (!is_older).then_some((own, evidence)))
+        report.joining = (!is_older).then_some(own);
+        report
     }
 
-    pub(crate) fn compare_logs(&mut self, agent: usize, logs: Remembered, is_first: bool) -> Checked<bool> {
+    pub(crate) fn compare_logs(&mut self, agent: usize, logs: LogsReport, is_first: bool) -> Checked<bool> {
         let (at, name) = (self.agents[agent].server, name(self.agents[agent].database));
         let records = self.servers[at].rule(self.now, |rules, facts| {
-            rules.other_logs(facts, &name, logs, is_first)
+            rules.compare_logs(facts, &name, LogsReport { is_first, ..logs })
         });
         let Some(records) = records else { return Ok(false) };
         records.into_iter().try_for_each(|record| self.list(at, record))?;

@@ -73,7 +73,7 @@ const SITUATIONS: [&str; 36] = [
     "settlement waits",
     "snapshot refused for a prepared branch",
     "snapshot with a commit",
-    "span of time listed",
+    "time range listed",
     "two replicas finish one branch",
     "undecided branch shown",
 ];

@@ -192,8 +192,8 @@ impl World {
             release.partners.clear();
         }
         let mut logs = self.other_logs(agent, log);
-        if mark.is_none() && !logs.0.is_empty() {
-            for (_, remains) in &mut logs.0 {
+        if mark.is_none() && !logs.logs.is_empty() {
+            for (_, remains) in &mut logs.logs {
                 (remains.proven, remains.prepared) = Default::default();
             }
             let is_taken = self.compare_logs(agent, logs, false)?;

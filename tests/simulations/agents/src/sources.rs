@@ -10,7 +10,7 @@ use covenant_agent::inventory::{Commit, Page, Report, Sources};
 use covenant_agent::joining::{Holder, Steps};
 use covenant_agent::progress::{Coverage, Row, Stop};
 use covenant_agent::{BranchId, Marks, xa};
-use covenant_losses::attempts_to_compare;
+use covenant_losses::next_attempts;
 use covenant_rules::{Decision, Floor, Hello, Incarnation, Lineage, Lsn, Millis, Xid};
 
 use crate::database::Database;
@@ -99,8 +99,7 @@ impl Servers<'_> {
         let archived = server.archive.keys().copied();
         let archived = archived.filter(|xid| xid.lineage == log && !xid.is_below(mark) && Some(*xid) > after);
         let archived = archived.filter(|xid| end.is_none_or(|end| *xid <= end));
-        let holder = (&name, identity(self.at()));
-        let page = attempts_to_compare(&server.machine, holder, (log, mark, after), archived, PAGE);
+        let page = next_attempts(&server.machine, log, mark, after, archived, PAGE);
         Page {
             commits: page.iter().filter_map(|xid| self.listed(*xid)).collect(),
             next: page.get(PAGE - 1).copied(),
@@ -255,7 +254,7 @@ impl Steps<Ended> for Servers<'_> {
         let logs = self
             .step(|this| Ok(this.world.other_logs(this.agent, this.log)))
             .await?;
-        let has_evidence = logs.1.is_some();
+        let has_evidence = logs.joining.is_some();
         let report = |this: &mut Self| {
             let is_taken = this.world.compare_logs(this.agent, logs, is_first)?;
             Ok(is_taken.then(|| this.server().machine.incarnation()))

@@ -186,7 +186,7 @@ impl Cluster {
             Step::Written(to) if self.lives(Coordinator, id) && self.coordinator.disk.forcing == Some(to) => {
                 self.coordinator_forced();
             }
-            // H3.
+            // A takeover succeeds only at the head of the log (H3).
             Step::Take(end) if owns && (end == head || planted == Some(Planted::TakeWhileBehind)) => {
                 self.coordinator.disk.forced = end;
                 self.restart(Coordinator);
