@@ -7,13 +7,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::database::TEST_PERIOD;
-use crate::neighbours::{Instance, Neighbours, Purpose, Turn};
+use crate::neighbours::{Neighbours, Purpose, Turn};
+use crate::reads::Instance;
 use crate::{Database, Error, State, tables};
 
 /// The pause while a database fails, or has no tables of an agent yet.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// It keeps no connection, so every test reaches whichever server has the address now.
+/// A tester keeps no connection, so its tests count for whichever server has the address now.
 const ANY: Instance = Instance::new();
 
 impl Database {
@@ -40,6 +41,7 @@ pub struct Tester {
     due: Option<Instant>,
     /// A test that must be repeated keeps its turn during the pause, so that many such databases do not flood a server.
     retrying: Option<Turn>,
+    /// Whether any test has found the identity. The pause after the first is random, so that many testers drift apart.
     has_passed: bool,
 }
 
@@ -86,14 +88,8 @@ impl Tester {
             self.neighbours.note_tested(&ANY);
             let period = self.database.idle_period;
             let is_first = !std::mem::replace(&mut self.has_passed, true);
-            self.due = Some(
-                Instant::now()
-                    + if is_first {
-                        self.neighbours.spread(period)
-                    } else {
-                        period
-                    },
-            );
+            let pause = is_first.then(|| self.neighbours.spread(period));
+            self.due = Some(Instant::now() + pause.unwrap_or(period));
         } else {
             self.retrying = Some(turn);
         }

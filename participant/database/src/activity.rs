@@ -11,6 +11,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub(crate) struct Activity {
+    /// The agent is idle from this time on, unless something happens before.
     idle_from: Arc<Mutex<Instant>>,
     /// It changes when an idle agent becomes busy.
     woken: watch::Sender<()>,
@@ -28,6 +29,7 @@ impl Activity {
         self.idle_from.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Keeps the agent busy for [`IDLE_AFTER`] from now, and wakes those that wait for that.
     pub(crate) fn note(&self) {
         let (mut idle_from, now) = (self.idle_from(), Instant::now());
         if std::mem::replace(&mut *idle_from, now + IDLE_AFTER) <= now {

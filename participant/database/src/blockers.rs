@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use covenant_agent::xa::Tag;
-
+use crate::Error;
 use crate::connection::Connection;
-use crate::coordinator::Coordinator;
+use crate::context::Context;
 use crate::tables::Tables;
-use crate::{Database, Error};
 
 /// The pause before each look. InnoDB refreshes its lists only after 100 ms without a reader.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -22,14 +20,9 @@ const MYSQL: &str = "SELECT b.trx_mysql_thread_id AS id FROM performance_schema.
     JOIN information_schema.innodb_trx r ON r.trx_id = w.requesting_engine_transaction_id";
 
 /// Waits for the row on one connection, and asks on another who blocks that. Returns a sentence, if the row is locked.
-pub(crate) async fn describe(
-    database: &Database,
-    coordinator: &Coordinator,
-) -> Result<Option<String>, Error> {
-    let tables = Tables {
-        tag: Tag::of(coordinator.name.as_str()),
-        log: coordinator.log().await?.lineage,
-    };
+pub(crate) async fn describe(agent: &Context) -> Result<Option<String>, Error> {
+    let (database, tag, log) = (&agent.database, agent.tag, agent.coordinator.log().await?.lineage);
+    let tables = Tables { tag, log };
     let mut waiter = database.connect().await?;
     let question = question(&mut waiter).await?;
     let look = async {

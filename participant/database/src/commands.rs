@@ -10,6 +10,7 @@ use covenant_proto::v1::{AgentReport, AttendRequest, BranchCommandResult, Branch
 use tokio::sync::{mpsc, watch};
 
 use crate::Error;
+use crate::context::Context;
 use crate::coordinator::Coordinator;
 use crate::error::guarded;
 use crate::own::Released;
@@ -24,7 +25,7 @@ const MAX_UNSENT_FRAMES: usize = 64;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) enum Command {
-    /// The holder of the branch's receipt has dropped it (A11).
+    /// The application has dropped the branch's receipt, so no commit will name it, and it is rolled back (A11).
     Release(XaId),
     /// An operator's decision, which the coordinator has checked and audited.
     Resolve(XaId, BranchResolution, Reply),
@@ -51,7 +52,7 @@ impl Reply {
 
 /// Keeps the stream open while there is a report.
 pub(crate) async fn run(
-    coordinator: Arc<Coordinator>,
+    agent: Arc<Context>,
     mut reports: watch::Receiver<Option<AgentReport>>,
     commands: mpsc::Sender<Command>,
     released: Released,
@@ -59,7 +60,8 @@ pub(crate) async fn run(
     let mut pause = Duration::MAX;
     while !matches!(tokio::time::timeout(pause, reports.changed()).await, Ok(Err(_))) {
         pause = RETRY_PAUSE;
-        match guarded(exchange(&coordinator, &mut reports, &commands, &released)).await {
+        let exchanging = exchange(&agent.coordinator, &mut reports, &commands, &released);
+        match guarded(exchanging).await {
             Err(error @ Error::Panicked(_)) => tracing::error!(code = "DATABASE_UNAVAILABLE", "{error}"),
             Err(error) => tracing::debug!("reports are interrupted: {error}"),
             Ok(()) => pause = Duration::MAX,
@@ -67,6 +69,7 @@ pub(crate) async fn run(
     }
 }
 
+/// Runs one stream. It returns without an error when there is no report any more.
 async fn exchange(
     coordinator: &Coordinator,
     reports: &mut watch::Receiver<Option<AgentReport>>,

@@ -8,7 +8,7 @@ use covenant_rules::Decision;
 use mysql_async::prelude::Queryable;
 
 use crate::prepared::Prepared;
-use crate::reads::{Listed, Proofs};
+use crate::reads::{Finished, Instance, Listed, Proofs, RowKey};
 use crate::{Error, Problem, mysql, postgres};
 
 /// How long the agent waits for any answer of the database. After that the result is unknown, and the session ends.
@@ -69,8 +69,9 @@ impl Connection {
         }
     }
 
-    /// Runs `work` in a transaction, which commits if it succeeds. The server ends the session if it is silent for too long
-    /// (A25). `work` must get only short answers, because a server that cannot send one does not count that time.
+    /// Runs `work` in a transaction, which commits if it succeeds. The server ends the session if it is silent for
+    /// `max_silence`, so that a frozen agent cannot keep its locks from a successor (A25). `work` must get only short
+    /// answers, because a server that cannot send one does not count that time.
     pub(crate) async fn in_transaction<T>(
         &mut self,
         max_silence: Duration,
@@ -108,7 +109,7 @@ impl Connection {
     }
 
     /// Names the running server. A replica has the same rows as its primary, and another name.
-    pub(crate) async fn instance(&mut self) -> Result<Vec<Vec<String>>, Error> {
+    pub(crate) async fn instance(&mut self) -> Result<Instance, Error> {
         match self {
             Self::Postgres(_) => self.rows(postgres::INSTANCE).await,
             Self::MySql(_) => self.rows(mysql::INSTANCE).await,
@@ -132,12 +133,13 @@ impl Connection {
         }
     }
 
-    /// As [`Connection::test_write`], on a connection that is used again afterwards. It fails, or its result changes, when
-    /// something changes that could keep the login out of this database and of no other.
+    /// Tests a write without a new login. `place` is the database's name. It fails, or the returned text changes, when
+    /// something changes that could keep the login out of this database alone.
     pub(crate) async fn write_in_place(
         &mut self,
-        key: [&str; 2],
-        (place, name): (&str, &str),
+        key: &RowKey,
+        place: &str,
+        name: &str,
         max_silence: Duration,
     ) -> Result<String, Error> {
         match self {
@@ -197,7 +199,7 @@ impl Connection {
     /// Reads the [`START`](crate::reads::START) columns of an agent's row, and then finds these branches, in one round trip.
     pub(crate) async fn look(
         &mut self,
-        key: [&str; 2],
+        key: &RowKey,
         ids: &[XaId],
     ) -> Result<(Option<Vec<String>>, Listed), Error> {
         match self {
@@ -207,20 +209,20 @@ impl Connection {
     }
 
     /// Returns when PostgreSQL's synchronous standbys have everything that is visible now.
-    pub(crate) async fn wait_for_standbys(&mut self, key: [&str; 2]) -> Result<(), Error> {
+    pub(crate) async fn wait_for_standbys(&mut self, key: &RowKey) -> Result<(), Error> {
         match self {
             Self::Postgres(connection) => in_time(connection.wait_for_standbys(key)).await,
             Self::MySql(_) => Ok(()),
         }
     }
 
-    /// Commits a branch and reads the proofs, in one round trip. Returns whether the branch is certainly no longer prepared.
-    /// The proofs may be older than the commit, so only one that is there counts.
+    /// Commits a branch and reads the proofs, in one round trip. The proofs may be older than the commit, so a missing
+    /// one means nothing.
     pub(crate) async fn commit_and_read(
         &mut self,
-        key: [&str; 2],
+        key: &RowKey,
         id: &XaId,
-    ) -> Result<(bool, Option<Proofs>), Error> {
+    ) -> Result<Finished<Proofs>, Error> {
         match self {
             Self::Postgres(connection) => in_time(connection.commit_and_read(key, id)).await,
             Self::MySql(connection) => in_time(mysql::commit_and_read(connection, key, id)).await,
@@ -241,7 +243,7 @@ impl Connection {
     }
 
     /// Reads an agent's marks and these branches' proofs. It may return more proofs.
-    pub(crate) async fn proofs(&mut self, key: [&str; 2], ids: &[XaId]) -> Result<Proofs, Error> {
+    pub(crate) async fn proofs(&mut self, key: &RowKey, ids: &[XaId]) -> Result<Proofs, Error> {
         let deadlines = Vec::from_iter(ids.iter().map(|id| id.branch.deadline.cast_signed()));
         match self {
             Self::Postgres(connection) => in_time(connection.proofs(key, &deadlines)).await,
@@ -249,7 +251,8 @@ impl Connection {
         }
     }
 
-    /// Whether all these branches have a proof. The answer is one number.
+    /// Whether all these branches have a proof. The server sends only a count, so this is safe in
+    /// [`Connection::in_transaction`].
     pub(crate) async fn has_proofs(&mut self, ids: &[XaId]) -> Result<bool, Error> {
         let ids = BTreeSet::from_iter(ids);
         let deadlines = Vec::from_iter(ids.iter().map(|id| id.branch.deadline.to_string())).join(",");

@@ -56,16 +56,20 @@ pub enum Route {
 /// The coordinator's log, as `GetLog` describes it.
 pub(crate) struct Log {
     pub(crate) lineage: Lineage,
+    /// The logs from whose backups it was restored.
     pub(crate) former: Vec<Lineage>,
+    /// Whether some agent has a session under this name.
     pub(crate) is_joined: bool,
     pub(crate) now: UnixMillis,
+    /// The highest attempt that was acknowledged under this name.
     pub(crate) acknowledged: Option<Xid>,
+    /// The mark that the agent may store. It is the lowest possible one while a loss of this database is unsettled.
     pub(crate) low_water: Floor,
     /// How long the database lets the agent be silent while it holds locks (A25).
     pub(crate) max_silence: Duration,
     /// The absent agents that a transaction waits for. Only an agent that has no session is told.
     pub(crate) awaited: Vec<Tag>,
-    /// Whether the coordinator wants to see the proofs (H13).
+    /// Whether the log may have lost its end, so that the agent must show its proofs before its Hello (H13).
     pub(crate) is_unchecked: bool,
 }
 
@@ -87,10 +91,8 @@ impl Coordinator {
                         .map_err(|_| std::io::Error::other("it does not serve"));
                     std::future::ready(sent.map(|()| TokioIo::new(near)))
                 });
-                (
-                    Endpoint::from_static("http://local").connect_with_connector_lazy(connect),
-                    None,
-                )
+                let local = Endpoint::from_static("http://local");
+                (local.connect_with_connector_lazy(connect), None)
             }
         };
         Self { name, channel, link }
@@ -140,18 +142,14 @@ impl Coordinator {
         if let Some(link) = &self.link {
             let _ = link.pause_after(status, Duration::ZERO);
         }
-        let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+        let cause = std::iter::successors(std::error::Error::source(status), |cause| cause.source()).last();
         match Refusal::from_status(status) {
             Some(refusal) if refusal.reason == "SESSION_OUTDATED" => Error::Replaced,
             Some(refusal) if refusal.kind != RefusalKind::Unavailable => Error::Refused(refusal.to_string()),
             _ if status.code() == Code::Unimplemented => {
                 Error::Refused("it is too old for databases, or is another kind of server".into())
             }
-            _ => Error::Coordinator(
-                causes
-                    .last()
-                    .map_or_else(|| status.message().into(), ToString::to_string),
-            ),
+            _ => Error::Coordinator(cause.map_or_else(|| status.message().into(), ToString::to_string)),
         }
     }
 
@@ -159,7 +157,8 @@ impl Coordinator {
         self.log_as(None).await
     }
 
-    /// With a role, libraries are asked for attestations during the next few seconds.
+    /// Asks about the log. Giving the agent's `role` also tells the coordinator that it accepts attestations, for a few
+    /// seconds.
     pub(crate) async fn log_as(&self, role: Option<u32>) -> Result<Log, Error> {
         let database = self.name.to_string();
         let ask = async {
@@ -168,21 +167,17 @@ impl Coordinator {
                 request.metadata_mut().insert(ROLE_HEADER, role.into());
             }
             let response = self.service().get_log(request).await?;
-            let lease = response.metadata().get(xa::LEASE_HEADER);
-            let lease_ms = lease.and_then(|text| text.to_str().ok()?.parse().ok());
-            let awaited = response
-                .metadata()
-                .get(xa::AWAITED_HEADER)
-                .and_then(|text| text.to_str().ok());
-            let awaited = awaited
-                .unwrap_or_default()
-                .split(' ')
-                .filter_map(Tag::parse)
-                .collect();
-            let is_unchecked = response.metadata().contains_key(covenant_agent::UNCHECKED_HEADER);
-            Ok(response.map(|log| (log, lease_ms.unwrap_or(DEFAULT_LEASE_MS), awaited, is_unchecked)))
+            let headers = response.metadata().clone();
+            Ok(response.map(|log| (log, headers)))
         };
-        let (log, lease_ms, awaited, is_unchecked) = self.call(ask).await?;
+        let (log, headers) = self.call(ask).await?;
+        let header = |name| {
+            headers
+                .get(name)
+                .and_then(|text| text.to_str().ok())
+                .unwrap_or_default()
+        };
+        let lease_ms = header(xa::LEASE_HEADER).parse().unwrap_or(DEFAULT_LEASE_MS);
         let now = log.now.as_ref().and_then(covenant_client::from_timestamp);
         let (Some(lineage), Some(now)) = (log.log, now) else {
             return Err(Error::Coordinator("its answer lacks the log or the time".into()));
@@ -196,11 +191,15 @@ impl Coordinator {
             low_water: log.low_water.map(ids::from_floor).unwrap_or_default(),
             // The rest of the lease is for the statement that is running. MySQL counts in whole seconds.
             max_silence: Duration::from_secs((lease_ms / 1_000 * 3 / 5).max(1)),
-            awaited,
-            is_unchecked,
+            awaited: header(xa::AWAITED_HEADER)
+                .split(' ')
+                .filter_map(Tag::parse)
+                .collect(),
+            is_unchecked: headers.contains_key(covenant_agent::UNCHECKED_HEADER),
         })
     }
 
+    /// Asks what may be done with a branch. With `fence`, an undecided transaction is aborted first.
     pub(crate) async fn judge(&self, id: &XaId, fence: bool) -> Result<Verdict, Error> {
         let request = v1::JudgeBranchRequest {
             database: self.name.to_string(),
@@ -261,15 +260,14 @@ impl Coordinator {
 
     /// The database that holds the agent's name. An older coordinator names none.
     pub(crate) async fn holder(&self) -> Result<v1::GetHolderResponse, Error> {
-        let (mut service, database) = (
-            AdmissionServiceClient::new(self.channel.clone()),
-            self.name.to_string(),
-        );
+        let mut service = AdmissionServiceClient::new(self.channel.clone());
+        let database = self.name.to_string();
         let call = service.get_holder(self.request(v1::GetHolderRequest { database }));
         Ok(self.call_if_known(call).await?.unwrap_or_default())
     }
 
-    /// An older coordinator gets the report without the evidence, and gives `None`.
+    /// Reports what the database remembers of other logs than `own`. `first` says that it has no marks of `own`. A
+    /// coordinator before 0.1.5 gets the report without the evidence, and gives `None`.
     pub(crate) async fn compare_logs(
         &self,
         own: Lineage,
@@ -283,14 +281,12 @@ impl Coordinator {
             logs,
             first,
         };
-        let (mut service, report) = (
-            EvidenceServiceClient::new(self.channel.clone()),
-            Some(older.clone()),
-        );
+        let mut service = EvidenceServiceClient::new(self.channel.clone());
+        let (report, log) = (Some(older.clone()), Some(ids::lineage(own)));
         let call = service.compare_logs(self.request(v1::CompareLogsRequest {
             report,
             evidence,
-            log: Some(ids::lineage(own)),
+            log,
         }));
         if let Some(answer) = self.call_if_known(call).await? {
             return Ok(Some(answer));
@@ -300,6 +296,7 @@ impl Coordinator {
         self.call_if_known(call).await.map(|_| None)
     }
 
+    /// Shows proofs to a coordinator whose log may have lost their commits. `last` says that no more follow.
     pub(crate) async fn explain(&self, proofs: &[XaId], last: bool) -> Result<(), Error> {
         let request = v1::ExplainProofsRequest {
             database: self.name.to_string(),
@@ -312,6 +309,7 @@ impl Coordinator {
             .map(drop)
     }
 
+    /// Asks which of these proofs may be deleted, now that the database has `stored` this low-water mark.
     pub(crate) async fn release(&self, stored: Floor, proofs: &[XaId]) -> Result<Release, Error> {
         let request = v1::ReleaseProofsRequest {
             database: self.name.to_string(),
@@ -323,6 +321,7 @@ impl Coordinator {
         Ok(partners::read_release(&answer, proofs.len()))
     }
 
+    /// One page of the commits that the database must have. `None` if the coordinator is too old to list them.
     pub(crate) async fn commits(
         &self,
         request: v1::ListCommitsRequest,
@@ -331,7 +330,8 @@ impl Coordinator {
             .await
     }
 
-    /// Returns whether the database is an old copy.
+    /// Reports what the database lacks, and returns whether it is an old copy. `None` if the coordinator is too old to
+    /// say.
     pub(crate) async fn report_inventory(
         &self,
         report: v1::ReportInventoryRequest,
@@ -390,7 +390,7 @@ impl Coordinator {
             .map(drop)
     }
 
-    /// Also returns whether the coordinator gives early answers.
+    /// Opens the session's stream. Also returns whether the coordinator may answer callers before the proofs are read.
     pub(crate) async fn join(
         &self,
         frames: mpsc::Receiver<v1::JoinRequest>,
@@ -404,6 +404,7 @@ impl Coordinator {
         self.call(join).await
     }
 
+    /// Opens the stream for reports and commands.
     pub(crate) async fn attend(
         &self,
         frames: mpsc::Receiver<v1::AttendRequest>,

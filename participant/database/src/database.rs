@@ -21,10 +21,13 @@ const MAX_IDLE_PERIOD: Duration = Duration::from_secs(60);
 pub struct Database {
     kind: Kind,
     pub(crate) reports_waits: bool,
-    pub(crate) neighbours: Vec<Lineage>,
+    /// The logs of other coordinators that use this database.
+    pub(crate) shared_logs: Vec<Lineage>,
     max_attestation_age: Duration,
+    /// How often the database is tested while nobody uses it.
     pub(crate) idle_period: Duration,
-    /// It is the same for two URLs that differ only in their database.
+    /// A hash of the user, the server and the parameters. It is the same for two URLs that differ only in their
+    /// database.
     pub(crate) login: u64,
 }
 
@@ -56,7 +59,7 @@ impl Database {
             idle_period: TEST_PERIOD,
             login: login.finish(),
             reports_waits: true,
-            neighbours: Vec::new(),
+            shared_logs: Vec::new(),
             max_attestation_age: Duration::ZERO,
         })
     }
@@ -81,8 +84,8 @@ impl Database {
 
     /// Names the logs of other coordinators that use this database, so that they are not taken for lost ones.
     #[must_use]
-    pub fn shared_with(self, neighbours: Vec<Lineage>) -> Self {
-        Self { neighbours, ..self }
+    pub fn shared_with(self, shared_logs: Vec<Lineage>) -> Self {
+        Self { shared_logs, ..self }
     }
 
     /// Sets whether its agent reports lock waits, as it does by default. If not, only lock timeouts end the deadlocks that
@@ -115,7 +118,7 @@ impl Database {
         }
     }
 
-    /// Its first host.
+    /// A text that is the same for all URLs with the same hosts and ports.
     pub(crate) fn address(&self) -> String {
         match &self.kind {
             Kind::Postgres(server) => {
@@ -129,7 +132,7 @@ impl Database {
         }
     }
 
-    /// The judge for a session on this connection, unless the agent always looks.
+    /// What judges attestations in a session on this connection. `None` if the agent checks every branch itself.
     pub(crate) async fn judge(&self, connection: &mut Connection) -> Result<Option<Judge>, Error> {
         let max_age = self.max_attestation_age.as_millis() as u64;
         if max_age == 0 || self.mysql().is_some() {
@@ -176,9 +179,11 @@ impl Database {
         }
     }
 
-    /// Opens the first connection of a session: checks the database, and returns `None` if the agent's tables are missing.
-    /// With `create`, which is the longest silence, it creates them. That is right only if no database holds the name. Otherwise
-    /// the database may be about to be restored, and must not get another identity.
+    /// Opens the first connection of a session, and checks the database. If the agent's tables are missing, it returns
+    /// `None`, or creates them if `create` is given. That is the longest silence that the server is to allow meanwhile.
+    ///
+    /// They may be created only if no database holds the name. Otherwise this one may be about to be restored, and must
+    /// not get another identity.
     pub(crate) async fn open(&self, create: Option<Duration>) -> Result<Option<Connection>, Error> {
         Ok(match &self.kind {
             Kind::Postgres(server) => in_time(server.open(create))

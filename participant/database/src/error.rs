@@ -6,6 +6,7 @@ use std::any::Any;
 use std::panic::AssertUnwindSafe;
 
 use covenant_agent::progress::Stop;
+use covenant_proto::sentences::{TABLES_MISSING, TABLES_REPLACED};
 use futures_util::FutureExt;
 
 use crate::Problem;
@@ -78,12 +79,13 @@ impl From<Stop> for Error {
     fn from(stop: Stop) -> Self {
         match stop {
             Stop::Replaced => Self::Replaced,
-            Stop::TablesMissing => Self::Stored(
-                "the database lacks the agent's tables, although it had them when it last joined; correct the URL or \
+            Stop::TablesMissing => Self::Stored(format!(
+                "{TABLES_MISSING}, although it had them when it last joined; correct the URL or \
                  restore the database. To begin again without its commits, run `covenant participant retire NAME`"
-                    .into(),
-            ),
-            Stop::Restored => Self::Stored("the agent's tables were replaced with other or older ones while it was running".into()),
+            )),
+            Stop::Restored => Self::Stored(format!(
+                "{TABLES_REPLACED} with other or older ones while it was running"
+            )),
             Stop::Restarted => Self::Coordinator("it has started again meanwhile".into()),
             Stop::Retired => Self::Coordinator("the agent's name was retired meanwhile".into()),
         }

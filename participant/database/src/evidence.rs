@@ -1,6 +1,8 @@
-//! Reads and writes the rows of marks that count only when a log is lost: the partners, and the closed logs (A10, A23).
+//! Reads and writes the rows in the table of marks that count only when a log is lost (A10, A23).
 //!
-//! `docs/internals/losses.md` gives their columns.
+//! A *partner's* row sums up the commits that this database has shared with another, and whose proofs it has deleted. A
+//! *closed* log has been replaced, and an operator has settled what followed. `docs/internals/losses.md` gives the
+//! columns.
 
 use covenant_agent::Marks;
 use covenant_agent::progress::{Coverage, Partner, Partners, Row};
@@ -16,9 +18,9 @@ use crate::tables::{Tables, or_else, read_row};
 #[derive(Default)]
 pub(crate) struct Evidence {
     pub(crate) coverage: Coverage,
-    /// Also those of other agents in this database, whose pairs nobody looks up.
+    /// It also has those of other agents in this database. Their keys differ, so they do no harm.
     pub(crate) partners: Partners,
-    /// The time of the log's marks when it was closed.
+    /// The time that the log's marks had when it was closed. If they have another now, the log is in use again.
     pub(crate) closed_at: Option<UnixMillis>,
 }
 
@@ -57,7 +59,7 @@ impl Tables {
         Ok(evidence)
     }
 
-    /// Does in SQL what [`Partner::add`] does.
+    /// Raises the partners' rows, as [`Partner::add`] does in memory. Repeating it changes nothing.
     pub(crate) async fn add_partners(
         self,
         connection: &mut Connection,
@@ -78,14 +80,11 @@ impl Tables {
                  WHERE {key} AND (promised_counter, promised_seq) < ({decided}, {last})"
             )
         };
-        match partners.is_empty() {
-            true => Ok(()),
-            false => {
-                connection
-                    .execute(&Vec::from_iter(partners.iter().map(add)).join("; "))
-                    .await
-            }
+        if partners.is_empty() {
+            return Ok(());
         }
+        let statements = Vec::from_iter(partners.iter().map(add));
+        connection.execute(&statements.join("; ")).await
     }
 
     /// Notes that the log is closed for as long as its marks have this time.

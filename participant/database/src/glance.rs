@@ -1,6 +1,8 @@
-//! Asks a server, on one connection, which of all its databases have prepared transactions or lock waits.
+//! Takes a *glance*: asks a server, on one connection, which of all its databases have prepared transactions or lock
+//! waits.
 //!
-//! The answer only wakes agents, and each then looks for itself. So it may name too many, and never too few.
+//! The answer only wakes idle agents, and each then queries its own database. So it may name too many, and never too
+//! few.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -37,14 +39,15 @@ impl Glance {
     }
 }
 
-/// What a lookout remembers between two glances.
+/// What the agent that takes the glances for a server remembers between two of them.
 pub(crate) struct Glances {
     log: Lineage,
     with_waits: bool,
     of_mysql: Option<mysql::Waits>,
     has_begun: bool,
+    /// The glances since the last one that listed the prepared transactions. That is due at 0.
     count: u32,
-    /// The foreign transactions of the last list.
+    /// The prepared transactions of other programs and logs in the last list. One counts only if it is listed twice.
     listed: HashSet<String>,
 }
 
@@ -71,11 +74,13 @@ impl Glances {
         })
     }
 
-    /// The first glance at the post lists the prepared transactions, because it may be the only one.
+    /// This agent takes over from another. Its first glance lists the prepared transactions, because it may be its only
+    /// one.
     pub(crate) fn take_post(&mut self) {
         self.count = 0;
     }
 
+    /// When the next glance is due.
     pub(crate) fn next(&self) -> Instant {
         // The first comes at once, so that the post soon passes all connections that a restart has broken.
         let wanted = Instant::now() + PAUSE * u32::from(self.has_begun);
@@ -84,7 +89,7 @@ impl Glances {
             .map_or(wanted, |waits| waits.next_look(wanted))
     }
 
-    /// Also returns the error if the server has refused to show the waits.
+    /// Takes a glance. If the server has refused to show the lock waits, that error comes with the rest of the result.
     pub(crate) async fn take(
         &mut self,
         connection: &mut Connection,

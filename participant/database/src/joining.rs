@@ -7,7 +7,7 @@ use std::time::Duration;
 use covenant_agent::attestation::Judge;
 use covenant_agent::joining::{self, Holder, Joining, Steps};
 use covenant_agent::progress::{Coverage, Progress, Row, Stop};
-use covenant_agent::xa::{MAX_DURATION_MS, Tag, XaId};
+use covenant_agent::xa::{MAX_DURATION_MS, XaId};
 use covenant_agent::{BranchId, MAX_EXPLAINED};
 use covenant_codec::{frame, ids};
 use covenant_proto::v1::{JoinRequest, JoinResponse};
@@ -17,9 +17,12 @@ use tokio::time::Instant;
 use tonic::Streaming;
 
 use crate::connection::Connection;
+use crate::context::Context;
 use crate::coordinator::{CALL_TIMEOUT, Coordinator, Log};
+use crate::other_logs::{self, OtherLogs};
+use crate::reads::Instance;
 use crate::tables::{self, Tables};
-use crate::{Database, Error, other_logs};
+use crate::{Database, Error};
 
 /// The most frames that wait to be sent. Beyond it the session ends, and the coordinator repeats what is due.
 const MAX_UNSENT_FRAMES: usize = 1_024;
@@ -36,20 +39,26 @@ pub(crate) struct Memory {
 
 /// A session that the coordinator has welcomed.
 pub(crate) struct Joined {
-    pub(crate) tables: Tables,
+    pub(crate) admitted: Admitted,
+    /// The logs from whose backups the coordinator's was restored, except the `originals`.
     pub(crate) former: Vec<Lineage>,
-    /// The former logs that have no branch here, because they are those of a restored site's original.
+    /// The logs of the site that this one is a restored copy of. That site may still run, so its branches are not touched.
     pub(crate) originals: Vec<Lineage>,
+    pub(crate) judge: Option<Judge>,
+    pub(crate) stream: Stream,
+}
+
+/// The database as the coordinator has admitted it. The session must end if it finds any other.
+pub(crate) struct Admitted {
+    pub(crate) tables: Tables,
     pub(crate) progress: Progress,
     pub(crate) max_silence: Duration,
     pub(crate) has_other_logs: bool,
     pub(crate) connection: Connection,
     /// The server that the connection leads to.
-    pub(crate) instance: Vec<Vec<String>>,
+    pub(crate) instance: Instance,
     /// What that server calls the database.
     pub(crate) place: String,
-    pub(crate) judge: Option<Judge>,
-    pub(crate) stream: Stream,
 }
 
 pub(crate) struct Stream {
@@ -61,14 +70,10 @@ pub(crate) struct Stream {
     pub(crate) first: JoinResponse,
 }
 
-pub(crate) async fn join(
-    database: &Database,
-    coordinator: &Coordinator,
-    log: Log,
-    memory: &mut Memory,
-) -> Result<Joined, Error> {
+pub(crate) async fn join(agent: &Context, log: Log, memory: &mut Memory) -> Result<Joined, Error> {
+    let (database, coordinator) = (&agent.database, &agent.coordinator);
     let tables = Tables {
-        tag: Tag::of(coordinator.name.as_str()),
+        tag: agent.tag,
         log: log.lineage,
     };
     let mut servers = Servers {
@@ -96,17 +101,22 @@ pub(crate) async fn join(
     tables.wait_for_standbys(&mut connection).await?;
     let parted = tables.logs_of_original(&mut connection).await?;
     let (originals, former) = log.former.iter().partition(|one| parted.contains(one));
-    Ok(Joined {
+    let (instance, place) = (connection.instance().await?, connection.place().await?);
+    let judge = database.judge(&mut connection).await?;
+    let admitted = Admitted {
         tables,
-        former,
-        originals,
-        instance: connection.instance().await?,
-        place: connection.place().await?,
-        judge: database.judge(&mut connection).await?,
         progress,
         max_silence: log.max_silence,
         has_other_logs: servers.has_other_logs,
         connection,
+        instance,
+        place,
+    };
+    Ok(Joined {
+        admitted,
+        former,
+        originals,
+        judge,
         stream,
     })
 }
@@ -131,7 +141,8 @@ impl Servers<'_> {
         self.connection.as_mut().ok_or(Stop::TablesMissing)
     }
 
-    /// H13. A lost end has the youngest transactions, and those are read first.
+    /// Shows this log's proofs to a coordinator that may have lost the end of its log (H13). If there are too many, it
+    /// shows the youngest, because those would be the lost ones.
     async fn show_proofs(&mut self) -> Result<(), Error> {
         let (tables, all) = (self.tables, 0..i64::MAX.cast_unsigned());
         let proofs = tables.overdue_proofs(self.connection()?, all).await?;
@@ -167,10 +178,8 @@ impl Steps<Error> for Servers<'_> {
     }
 
     async fn open(&mut self, may_create: bool) -> Result<Option<Lineage>, Error> {
-        self.connection = self
-            .database
-            .open(may_create.then_some(self.log.max_silence))
-            .await?;
+        let create = may_create.then_some(self.log.max_silence);
+        self.connection = self.database.open(create).await?;
         let Some(connection) = &mut self.connection else {
             return Ok(None);
         };
@@ -189,21 +198,23 @@ impl Steps<Error> for Servers<'_> {
     }
 
     async fn raise(&mut self, last: Option<Row>, counter: u64) -> Result<Incarnation, Error> {
-        self.tables
-            .raise_incarnation(self.connection()?, last, counter)
-            .await
+        let tables = self.tables;
+        tables.raise_incarnation(self.connection()?, last, counter).await
     }
 
     async fn report_other_logs(&mut self, is_first: bool) -> Result<Option<Incarnation>, Error> {
         let (database, tables, now) = (self.database, self.tables, self.log.now);
         // An empty report counts too: the database may be an empty one, or a copy from before a log that is lost.
-        let (logs, evidence) = other_logs::read(self.connection()?, database, tables, now).await?;
+        let OtherLogs { logs, evidence } =
+            other_logs::read(self.connection()?, database, tables, now).await?;
         self.has_other_logs = !logs.is_empty();
         let answer = self
             .coordinator
-            .compare_logs(tables.log, logs, evidence, is_first)
-            .await?;
-        Ok(answer.and_then(|answer| answer.start).map(ids::from_incarnation))
+            .compare_logs(tables.log, logs, evidence, is_first);
+        Ok(answer
+            .await?
+            .and_then(|answer| answer.start)
+            .map(ids::from_incarnation))
     }
 
     async fn hello(&mut self, hello: Hello) -> Result<Incarnation, Error> {

@@ -5,7 +5,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `supervisor`, `state` | opens one session after another, and stands by while another agent has the name |
+//! | `supervisor`, `context`, `state` | opens one session after another, and stands by while another agent has the name |
 //! | `joining` | carries out the reads and writes of a join |
 //! | `other_logs`, `evidence` | store and report what the database remembers of a log that may be lost |
 //! | `session` | runs the state machine, combines its requests into statements, tests that the database can commit, and answers operators' lookups |
@@ -19,8 +19,11 @@
 //! | `coordinator` | calls the coordinator, over the network or inside its process |
 //! | `tables` | reads and writes the agent's tables, in SQL that all servers understand |
 //! | `snapshot` | reads several databases at one moment, in the process of a reader |
-//! | `quiet`, `position` | make a span without prepared branches, in the process of an operator, and say where it is |
+//! | `quiet`, `position` | make a moment without prepared branches, in the process of an operator, and say where it is |
 //! | `database`, `connection`, `postgres`, `mysql` | hold what differs between the servers, including the checks |
+//!
+//! The agent has two tables in the database. Each branch writes a row into that of *proofs*, so a proof is visible exactly
+//! when its branch has committed. In that of *marks*, the agent's row says how far it has come in a coordinator's log.
 //!
 //! *Architecture invariant:* a session never reconnects. If it loses the coordinator or any connection to the database,
 //! it ends, and the next one begins with a new state machine and a new Hello. It adds a connection only if that leads to the
@@ -31,6 +34,7 @@ mod activity;
 mod blockers;
 mod commands;
 mod connection;
+mod context;
 mod coordinator;
 mod database;
 mod error;

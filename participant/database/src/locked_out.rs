@@ -4,22 +4,21 @@
 //! and a decision does not change. The next session reads the proofs and acknowledges.
 
 use covenant_agent::Overdue;
-use covenant_agent::xa::Tag;
 
-use crate::coordinator::Coordinator;
+use crate::Error;
+use crate::context::Context;
 use crate::prepared::Prepared;
-use crate::{Database, Error};
 
-pub(crate) async fn finish_decided(database: &Database, coordinator: &Coordinator) -> Result<(), Error> {
-    let (log, tag) = (coordinator.log().await?, Tag::of(coordinator.name.as_str()));
-    let mut connection = database.connect().await?;
+pub(crate) async fn finish_decided(agent: &Context) -> Result<(), Error> {
+    let (log, tag) = (agent.coordinator.log().await?, agent.tag);
+    let mut connection = agent.database.connect().await?;
     for prepared in connection.all_prepared().await? {
         let Prepared::Branch(id) = prepared else { continue };
         if id.tag != tag || id.branch.log != log.lineage {
             continue;
         }
         let is_overdue = Overdue::at_first_sight(&id.branch, log.now);
-        let decision = match coordinator.judge(&id, is_overdue).await {
+        let decision = match agent.coordinator.judge(&id, is_overdue).await {
             Ok(verdict) => verdict.decision(),
             Err(Error::Refused(_)) => None,
             Err(error) => return Err(error),

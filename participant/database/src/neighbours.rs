@@ -1,5 +1,5 @@
-//! Holds what the agents of one process share if their databases have the same address: turns to log in, the times of
-//! their last tests, the rights of their logins, and the lookouts.
+//! Holds what *neighbours* share: the agents of one process whose databases have the same address. They log in by
+//! turns, rely on each other's tests, and let one of them, the *lookout*, query the server for all that are idle.
 //!
 //! Nothing here decides a branch. It only says when an agent has to ask its own database.
 
@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::database::TEST_PERIOD;
 use crate::glance::Glance;
+use crate::reads::Instance;
 use crate::{Database, Problem};
 
 /// How many agents log in at one address at a time, and as many again that are in a hurry. With no more databases than
@@ -57,7 +58,9 @@ impl<K: Hash + Eq, V: Default> Shared<K, V> {
 }
 
 struct Server {
+    /// The turns that any agent may take.
     usual: Arc<Semaphore>,
+    /// Further turns for the agents that a transaction waits for.
     hurried: Arc<Semaphore>,
     /// The agents that wait for a turn.
     waiting: Mutex<BTreeMap<Tag, Weak<Notify>>>,
@@ -88,15 +91,17 @@ pub(crate) struct Login {
     rights_read: Mutex<Option<Instant>>,
 }
 
-/// Names a running server. Several may be behind one address, at once or after a failover.
-pub(crate) type Instance = Vec<Vec<String>>;
-
-/// The running server, and whether its lock waits are asked for. Agents with the same view would get the same answers.
-pub(crate) type View = (Instance, bool);
+/// Agents with the same view would get the same answers from their server, so they can share a lookout.
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) struct View {
+    pub(crate) instance: Instance,
+    pub(crate) with_waits: bool,
+}
 
 /// One of the idle agents with a view looks at the server for all of them.
 #[derive(Default)]
 pub(crate) struct Lookout {
+    /// The agent that holds this lock queries the server. It lets go when it gets busy or slow.
     pub(crate) post: tokio::sync::Mutex<()>,
     /// It changes only when a glance has found something.
     pub(crate) found: watch::Sender<Glance>,
@@ -107,7 +112,8 @@ pub(crate) struct Turn {
     _holder: JoinSet<()>,
 }
 
-/// One database's part in all this. It must not be cloned, because the references count the databases.
+/// One database's link to its neighbours. It must not be cloned, because the references to `server` count the
+/// databases.
 pub(crate) struct Neighbours {
     server: Arc<Server>,
     pub(crate) login: Arc<Login>,
@@ -130,7 +136,7 @@ impl Neighbours {
         Arc::strong_count(&self.server) > TURNS
     }
 
-    /// `period`, or a random part of it among many.
+    /// `period` or, if there are many neighbours, a random part of it, so that they do not all act at once.
     pub(crate) fn spread(&self, period: Duration) -> Duration {
         let chance = getrandom::u32().ok().filter(|_| self.are_many());
         period.mul_f64(chance.map_or(1.0, |chance| f64::from(chance) / f64::from(u32::MAX)))
@@ -190,10 +196,12 @@ impl Neighbours {
         tested.extend([None, Some(self.login_key)].map(|login| ((instance.clone(), login), Instant::now())));
     }
 
+    /// Whether any neighbour has passed a test on a new connection to this server within the last period.
     pub(crate) fn is_server_tested(&self, instance: &Instance) -> bool {
         self.is_tested(instance, None)
     }
 
+    /// The same, counting only the neighbours with the same login.
     pub(crate) fn is_login_tested(&self, instance: &Instance) -> bool {
         self.is_tested(instance, Some(self.login_key))
     }

@@ -9,12 +9,16 @@ use covenant_proto::v1::{LogEvidence, OtherLog};
 use covenant_rules::{Floor, Lineage, UnixMillis};
 
 use crate::connection::Connection;
-use crate::coordinator::Coordinator;
+use crate::context::Context;
 use crate::prepared::Prepared;
 use crate::tables::Tables;
 use crate::{Database, Error};
 
-type Logs = (Vec<OtherLog>, Vec<LogEvidence>);
+pub(crate) struct OtherLogs {
+    pub(crate) logs: Vec<OtherLog>,
+    /// One for each of the logs, in their order.
+    pub(crate) evidence: Vec<LogEvidence>,
+}
 
 impl Database {
     /// The logs that this database has worked with under any name, except those that it is known to be shared with. It
@@ -34,13 +38,13 @@ impl Database {
         let logs = rows.iter().filter_map(|log| u128::from_str_radix(log, 16).ok());
         Ok(logs
             .map(Lineage)
-            .filter(|log| !self.neighbours.contains(log))
+            .filter(|log| !self.shared_logs.contains(log))
             .collect())
     }
 }
 
 /// Reads the marks of the most recent other logs.
-async fn marks(connection: &mut Connection, database: &Database, tables: Tables) -> Result<Logs, Error> {
+async fn marks(connection: &mut Connection, database: &Database, tables: Tables) -> Result<OtherLogs, Error> {
     let (prefix, tag, clock, own) = (connection.prefix(), tables.tag, tables.clock_tag(), tables.log.0);
     let read = format!(
         "SELECT m.log, m.low_counter, m.low_seq, m.promised_counter, coalesce(c.log_position, 0) \
@@ -58,10 +62,8 @@ async fn marks(connection: &mut Connection, database: &Database, tables: Tables)
             ..OtherLog::default()
         })
     };
-    let (logs, mut evidence) = (
-        Vec::from_iter(connection.rows(&read).await?.iter().filter_map(log)),
-        Vec::new(),
-    );
+    let logs = Vec::from_iter(connection.rows(&read).await?.iter().filter_map(log));
+    let mut evidence = Vec::new();
     for one in &logs {
         let log = ids::from_lineage(one.log.unwrap_or_default());
         let found = Tables { log, ..tables }.evidence(connection).await?;
@@ -72,10 +74,10 @@ async fn marks(connection: &mut Connection, database: &Database, tables: Tables)
             partners_since: since.map(ids::floor),
             partners: partners::write(&found.partners),
             closed: found.closed_at == Some(stored(one)),
-            shared: database.neighbours.contains(&log),
+            shared: database.shared_logs.contains(&log),
         });
     }
-    Ok((logs, evidence))
+    Ok(OtherLogs { logs, evidence })
 }
 
 fn stored(log: &OtherLog) -> UnixMillis {
@@ -85,26 +87,20 @@ fn stored(log: &OtherLog) -> UnixMillis {
         .unwrap_or_default()
 }
 
-/// Reads the marks with the branches.
+/// Reads the marks of the most recent other logs, with their prepared branches and their proofs.
 pub(crate) async fn read(
     connection: &mut Connection,
     database: &Database,
     tables: Tables,
     now: UnixMillis,
-) -> Result<Logs, Error> {
-    let (mut logs, evidence) = marks(connection, database, tables).await?;
+) -> Result<OtherLogs, Error> {
+    let OtherLogs { mut logs, evidence } = marks(connection, database, tables).await?;
     if logs.is_empty() {
-        return Ok((logs, evidence));
+        return Ok(OtherLogs { logs, evidence });
     }
     // The proofs are read last, because another session may be committing a branch now.
-    let prepared = connection
-        .all_prepared()
-        .await?
-        .into_iter()
-        .filter_map(|one| match one {
-            Prepared::Branch(id) if id.tag == tables.tag => Some((id.branch, false)),
-            Prepared::Branch(_) | Prepared::Other(_) => None,
-        });
+    let prepared = connection.all_prepared().await?;
+    let prepared = Prepared::with_tag(&prepared, tables.tag).map(|id| (id.branch.clone(), false));
     let proven = tables
         .overdue_proofs(connection, 0..now + 2 * MAX_DURATION_MS)
         .await?;
@@ -123,23 +119,23 @@ pub(crate) async fn read(
         };
         list.push(XaId { branch, tag }.to_string());
     }
-    Ok((logs, evidence))
+    Ok(OtherLogs { logs, evidence })
 }
 
-/// Reports the marks again, because a change shows that their log is not lost. Returns the logs that are closed now,
-/// each with the time of its marks.
+/// Reports the other logs' marks again, because a change shows that their log is not lost. Returns the logs that may be
+/// stored as closed now, each with the time of its marks.
 pub(crate) async fn report_again(
     connection: &mut Connection,
-    (database, coordinator): (&Database, &Coordinator),
+    agent: &Context,
     tables: Tables,
 ) -> Result<Vec<(Lineage, UnixMillis)>, Error> {
-    let (logs, evidence) = marks(connection, database, tables).await?;
+    let OtherLogs { logs, evidence } = marks(connection, &agent.database, tables).await?;
     let open = logs.iter().zip(&evidence).filter(|(_, more)| !more.closed);
     let mut open =
         Vec::from_iter(open.filter_map(|(one, _)| Some((ids::from_lineage(one.log?), stored(one)))));
     // The next thorough sweep tries again.
-    let closed = coordinator.compare_logs(tables.log, logs, evidence, false).await;
-    let closed = closed.ok().flatten().unwrap_or_default().closed;
+    let closed = agent.coordinator.compare_logs(tables.log, logs, evidence, false);
+    let closed = closed.await.ok().flatten().unwrap_or_default().closed;
     open.retain(|(log, _)| closed.contains(&ids::lineage(*log)));
     Ok(open)
 }

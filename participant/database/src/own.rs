@@ -44,11 +44,13 @@ impl Own {
         )
     }
 
-    /// The same for a prepared branch, unless it no longer belongs to its transaction.
+    /// As [`Own::transaction`], for a prepared branch. `None` if its receipt was dropped, so that it is about to be
+    /// rolled back.
     pub(crate) fn prepared(&self, id: &XaId) -> Option<(String, bool)> {
         (!self.released.all().contains(id)).then(|| self.transaction(id))
     }
 
+    /// As [`Own::transaction`], for the holder of a lock in PostgreSQL. `None` if that is no branch.
     pub(crate) fn holder(&self, holder: Holder<'_>) -> Option<(String, bool)> {
         match holder {
             Holder::Prepared(gid) => self.prepared(&XaId::from_postgres(gid)?),

@@ -13,6 +13,7 @@ use covenant_postgres::{Check, Connector, Purpose, Schema};
 use tokio_postgres::SimpleQueryMessage;
 
 use crate::prepared::Prepared;
+use crate::reads::RowKey;
 use crate::{Checked, Error, Problem};
 use branches::Hints;
 
@@ -82,7 +83,8 @@ const HAS_IDENTITY: &str = "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid 
 const LACKS_ROWS: &str = "SELECT WHERE NOT EXISTS (SELECT FROM covenant_agent.identity) \
      OR NOT EXISTS (SELECT FROM covenant_agent.format)";
 
-/// Like the libraries, it uses a query, because `pg_stat_statements` keeps an entry for each value of a SET.
+/// The statements that begin a transaction whose session the server ends after this silence. It uses a query, because
+/// `pg_stat_statements` keeps an entry for each value of a SET.
 pub(crate) fn begin(max_silence: Duration) -> String {
     let limit = max_silence.as_millis();
     format!("BEGIN; SELECT set_config('idle_in_transaction_session_timeout', '{limit}', true)")
@@ -138,6 +140,7 @@ impl Server {
         Ok(checked)
     }
 
+    /// As [`crate::Database::open`].
     pub(crate) async fn open(&self, create: Option<Duration>) -> Result<Option<Connection>, Error> {
         let connection = self.wrap(self.check.connect(&self.connector).await?);
         Error::if_refused(Vec::from_iter(connection.schema_rights().await?.1))?;
@@ -208,14 +211,12 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// A commit whose wait for a standby is cancelled succeeds with a warning, and a failover may lose it. So nothing that
-    /// the session reads afterwards counts. The next session waits for the standby again.
+    /// Fails once any wait for a synchronous standby has been cancelled since this connection was opened. Such a commit
+    /// succeeds with a warning, and a failover may lose it. So nothing that the session reads afterwards counts.
     fn check_replicated(&self) -> Result<(), Error> {
         let (before, counter) = &self.cancelled_waits;
         let why = "a commit's wait for a synchronous standby was cancelled; the agent goes on when the standby has it";
-        (counter.load(Ordering::SeqCst) == *before)
-            .then_some(())
-            .ok_or_else(|| Error::Unavailable(why.into()))
+        (counter.load(Ordering::SeqCst) == *before).ok_or_else(|| Error::Unavailable(why.into()))
     }
 
     pub(crate) async fn rows(&self, statement: &str) -> Result<Vec<Vec<String>>, Error> {
@@ -351,7 +352,7 @@ impl Connection {
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
-    pub(crate) async fn write_in_place(&self, [tag, log]: [&str; 2]) -> Result<String, Error> {
+    pub(crate) async fn write_in_place(&self, RowKey { tag, log }: &RowKey) -> Result<String, Error> {
         let statement = self.client.prepare_cached(WRITE_IN_PLACE).await?;
         let rows = self.client.query(&statement, &[&tag, &log]).await?;
         self.check_replicated()?;

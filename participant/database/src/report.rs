@@ -23,6 +23,11 @@ const MAX_TEXT_BYTES: usize = 512;
 /// How long a panic is shown. The next session may begin within milliseconds.
 const PANIC_SHOWN: Duration = Duration::from_secs(60);
 
+const WAITING: &str = "it waits for its transaction's decision, or for its deadline";
+const STUCK: &str = "the agent cannot ask about it or cannot finish it, and keeps trying; its log says why";
+const MISMATCH: &str = "it was committed manually, although its transaction aborted or left it out";
+const FOREIGN: &str = "it belongs to another coordinator or another agent, and this one never touches it";
+
 /// Builds the reports. It outlives the sessions.
 pub(crate) struct Reporter {
     name: Name,
@@ -61,7 +66,7 @@ impl Reporter {
         (reporter, receiver)
     }
 
-    /// Whether the last report shows no branch and no problem.
+    /// Whether there is a report, and it shows no branch and no problem.
     pub(crate) fn is_blank(&self) -> bool {
         self.problem.is_empty()
             && self
@@ -86,7 +91,8 @@ impl Reporter {
         self.last_panic = Some((Instant::now(), text));
     }
 
-    /// Reports a change at once, because the next sweep may hang on that very problem.
+    /// Sets what is wrong during a session. It reports a change at once, because the next sweep may hang on that very
+    /// problem.
     pub(crate) fn show_problem(&mut self, problem: Option<String>) {
         let panic = self
             .last_panic
@@ -106,7 +112,7 @@ impl Reporter {
         self.problem = problem;
     }
 
-    /// Reports a problem together with the branches that the agent saw last. Without a problem, it reports nothing.
+    /// Reports a problem together with the branches that the agent saw last. `None` withdraws the whole report.
     pub(crate) fn without_survey(&self, problem: Option<&str>) {
         self.reports.send_modify(|report| {
             let mut last = report.take().unwrap_or_default();
@@ -209,42 +215,14 @@ fn needs_operator(state: State) -> bool {
 }
 
 fn explain(finding: Option<&Finding>, is_prepared: bool) -> (State, &'static str) {
-    let why = match finding {
-        None => {
-            return (
-                State::Prepared,
-                "it waits for its transaction's decision, or for its deadline",
-            );
-        }
-        Some(Finding::Stuck) => {
-            return (
-                State::Stuck,
-                "the agent cannot ask about it or cannot finish it, and keeps trying; its log says why",
-            );
-        }
-        Some(Finding::Mismatch) => {
-            return (
-                State::Mismatch,
-                "it was committed manually, although its transaction aborted or left it out",
-            );
-        }
-        Some(Finding::Foreign) => {
-            return (
-                State::Foreign,
-                "it belongs to another coordinator or another agent, and this one never touches it",
-            );
-        }
-        Some(Finding::Undecided(why)) => why,
-    };
-    let why = why.explanation();
-    (
-        if is_prepared {
-            State::Undecided
-        } else {
-            State::Unexplained
-        },
-        why,
-    )
+    match finding {
+        None => (State::Prepared, WAITING),
+        Some(Finding::Stuck) => (State::Stuck, STUCK),
+        Some(Finding::Mismatch) => (State::Mismatch, MISMATCH),
+        Some(Finding::Foreign) => (State::Foreign, FOREIGN),
+        Some(Finding::Undecided(why)) if is_prepared => (State::Undecided, why.explanation()),
+        Some(Finding::Undecided(why)) => (State::Unexplained, why.explanation()),
+    }
 }
 
 fn shortened(text: &str) -> String {

@@ -15,6 +15,7 @@ use tracing::Instrument;
 
 use crate::activity::Activity;
 use crate::commands::{self, Command, MAX_WAITING_COMMANDS};
+use crate::context::Context;
 use crate::coordinator::Coordinator;
 use crate::error::guarded;
 use crate::joining::{self, Joined, Memory};
@@ -41,9 +42,7 @@ const STABLE_SESSION: Duration = Duration::from_secs(2);
 pub struct Handle {
     state: watch::Receiver<State>,
     woken: Arc<Notify>,
-    database: Arc<Database>,
-    coordinator: Arc<Coordinator>,
-    activity: Activity,
+    context: Arc<Context>,
     _tasks: JoinSet<()>,
 }
 
@@ -53,20 +52,22 @@ impl Handle {
     pub fn start(name: Name, database: Database, route: Route) -> Self {
         let span = tracing::error_span!("agent", database = name.as_str());
         let (reporter, reports) = Reporter::new(name.clone());
-        let coordinator = Arc::new(Coordinator::new(name, route));
+        let context = Arc::new(Context {
+            tag: Tag::of(name.as_str()),
+            coordinator: Coordinator::new(name, route),
+            neighbours: Neighbours::of(&database, Purpose::Agent),
+            database,
+            activity: Activity::idle(),
+        });
         let (commands, received) = mpsc::channel(MAX_WAITING_COMMANDS);
         let (states, state) = watch::channel(State::Waiting);
         let mut tasks = JoinSet::new();
         let (released, woken) = (Released::default(), Arc::<Notify>::default());
-        let reporting = commands::run(coordinator.clone(), reports, commands, released.clone());
+        let reporting = commands::run(context.clone(), reports, commands, released.clone());
         tasks.spawn(reporting.instrument(span.clone()));
-        let (database, activity) = (Arc::new(database), Activity::idle());
         let supervising = supervise(Supervisor {
-            neighbours: Neighbours::of(&database, Purpose::Agent).into(),
+            context: context.clone(),
             turn: None,
-            activity: activity.clone(),
-            database: database.clone(),
-            coordinator: coordinator.clone(),
             reporter,
             commands: received,
             released,
@@ -79,9 +80,7 @@ impl Handle {
         Self {
             state,
             woken,
-            database,
-            coordinator,
-            activity,
+            context,
             _tasks: tasks,
         }
     }
@@ -95,12 +94,7 @@ impl Handle {
     /// `is_in_cluster` says that it runs inside a coordinator which may be a standby.
     pub async fn is_needed(&self, is_in_cluster: bool) -> Option<String> {
         let state = self.state.borrow().clone();
-        leaving::obstacle(
-            (&state, is_in_cluster),
-            (&self.database, &self.coordinator),
-            &self.activity,
-        )
-        .await
+        leaving::obstacle(&self.context, &state, is_in_cluster).await
     }
 
     /// Follows the agent's state.
@@ -112,12 +106,9 @@ impl Handle {
 
 /// What outlasts the sessions.
 struct Supervisor {
-    database: Arc<Database>,
-    coordinator: Arc<Coordinator>,
-    neighbours: Arc<Neighbours>,
+    context: Arc<Context>,
     /// An attempt that fails keeps its turn during its pause, so that many of them do not flood the server.
     turn: Option<Turn>,
-    activity: Activity,
     reporter: Reporter,
     commands: mpsc::Receiver<Command>,
     released: Released,
@@ -129,17 +120,14 @@ struct Supervisor {
 }
 
 impl Supervisor {
+    /// Joins, and runs the session until it ends.
     async fn session(&mut self) -> Result<Infallible, Error> {
-        let (database, coordinator) = (&self.database, &self.coordinator);
+        let agent = &self.context;
         self.turn = None;
-        self.turn = Some(
-            self.neighbours
-                .turn(Some(Tag::of(coordinator.name.as_str())))
-                .await,
-        );
-        let log = coordinator.log().await?;
-        self.neighbours.hurry(&log.awaited);
-        let joined = joining::join(database, coordinator, log, &mut self.memory).await?;
+        self.turn = Some(agent.neighbours.turn(Some(agent.tag)).await);
+        let log = agent.coordinator.log().await?;
+        agent.neighbours.hurry(&log.awaited);
+        let joined = joining::join(agent, log, &mut self.memory).await?;
         self.turn = None;
         tracing::info!(server = self.memory.server, "the agent has joined");
         self.joined_at = Some(Instant::now());
@@ -148,18 +136,12 @@ impl Supervisor {
         // These were given to an earlier session, and may no longer be right.
         while self.commands.try_recv().is_ok() {}
         // A busy agent has two more connections.
-        if !self.neighbours.are_many() {
-            self.activity.note();
+        if !agent.neighbours.are_many() {
+            agent.activity.note();
         }
         let mut beside = self.watch_waits(&joined);
-        let session = session::run(
-            joined,
-            (database, coordinator),
-            (&self.neighbours, &self.activity),
-            &mut self.memory.rules,
-            &mut self.reporter,
-            &mut self.commands,
-        );
+        let (memory, reporter) = (&mut self.memory.rules, &mut self.reporter);
+        let session = session::run(agent, joined, memory, reporter, &mut self.commands);
         tokio::select! {
             error = session => Err(error),
             error = first_panic(&mut beside) => Err(error),
@@ -169,20 +151,15 @@ impl Supervisor {
     /// Reports the database's lock waits until the result is dropped. A standby does not, because a name has only one
     /// stream.
     fn watch_waits(&self, joined: &Joined) -> JoinSet<()> {
-        let (mut task, coordinator) = (JoinSet::new(), self.coordinator.clone());
-        if self.database.reports_waits {
+        let (mut task, agent) = (JoinSet::new(), self.context.clone());
+        if agent.database.reports_waits {
             let own = Own {
-                tag: joined.tables.tag,
-                logs: [&joined.former[..], &[joined.tables.log]].concat(),
+                tag: agent.tag,
+                logs: [&joined.former[..], &[joined.admitted.tables.log]].concat(),
                 released: self.released.clone(),
             };
-            let watcher = Watcher::new(
-                self.database.clone(),
-                own,
-                self.activity.clone(),
-                self.neighbours.clone(),
-            );
-            task.spawn(async move { coordinator.report_waits(Box::new(watcher)).await }.in_current_span());
+            let watcher = Box::new(Watcher::new(agent.clone(), own));
+            task.spawn(async move { agent.coordinator.report_waits(watcher).await }.in_current_span());
         }
         task
     }
@@ -207,7 +184,7 @@ async fn supervise(mut agent: Supervisor) {
             failures *= u32::from(joined_at.elapsed() < STABLE_SESSION);
         }
         let mut text = error.to_string();
-        let (database, coordinator) = (&agent.database, &agent.coordinator);
+        let (context, coordinator) = (&agent.context, &agent.context.coordinator);
         if let (Error::Statement(_), Some(who)) = (&error, blocker.take()) {
             text = format!("{who}: {text}");
         }
@@ -220,7 +197,7 @@ async fn supervise(mut agent: Supervisor) {
             _ if logged == text => {}
             State::Failing(_) => tracing::error!(code = "DATABASE_UNAVAILABLE", "{text}"),
             // A coordinator is not available to its own agents while it starts or stands by.
-            State::Waiting if agent.coordinator.is_local() => tracing::debug!("{text}"),
+            State::Waiting if coordinator.is_local() => tracing::debug!("{text}"),
             _ => tracing::warn!("{text}"),
         }
         (agent.reporter).without_survey(matches!(next, State::Failing(_)).then_some(&text));
@@ -228,17 +205,12 @@ async fn supervise(mut agent: Supervisor) {
         match error {
             Error::Panicked(_) => agent.reporter.note_panic(text.clone()),
             // Its failure has the same cause, which is reported already.
-            Error::Statement(_) | Error::Refused(_) => {
-                drop(guarded(finish_decided(database, coordinator)).await)
-            }
+            Error::Statement(_) | Error::Refused(_) => drop(guarded(finish_decided(context)).await),
             _ => {}
         }
         // This comes last, because the login may have no second connection, and decided branches keep their locks.
         if let Error::Statement(_) = error {
-            blocker = guarded(blockers::describe(database, coordinator))
-                .await
-                .ok()
-                .flatten();
+            blocker = guarded(blockers::describe(context)).await.ok().flatten();
         }
         logged = text;
         let usual = BACKOFF.random_pause(failures, getrandom::u64().unwrap_or(0));

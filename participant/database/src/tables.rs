@@ -2,7 +2,6 @@
 //!
 //! Only numbers and hex digits are put into a statement: an agent's rows have its tag, not its name.
 
-use std::collections::HashSet;
 use std::ops::Range;
 
 use covenant_agent::progress::{Coverage, Row, Write};
@@ -12,7 +11,7 @@ use covenant_rules::{Floor, Incarnation, Lineage, UnixMillis};
 
 use crate::Error;
 use crate::connection::Connection;
-use crate::reads::{Listed, START};
+use crate::reads::{Finished, Listed, Proofs, RowKey, START, marks};
 
 /// The most overdue proofs that one sweep reads, newest first.
 pub(crate) const MAX_SCANNED_PROOFS: usize = 100_000;
@@ -24,6 +23,7 @@ pub(crate) struct Tables {
     pub(crate) log: Lineage,
 }
 
+/// Reads the [`START`] columns. `prefix` is for the error's message.
 pub(crate) fn read_row(row: &[String], prefix: &str) -> Result<Row, Error> {
     let numbers = Vec::from_iter(row.iter().filter_map(|value| value.parse::<u64>().ok()));
     let Ok([counter, bits, position, stored @ ..]) = <[u64; 7]>::try_from(numbers) else {
@@ -36,16 +36,6 @@ pub(crate) fn read_row(row: &[String], prefix: &str) -> Result<Row, Error> {
         position,
         marks: marks(stored),
     })
-}
-
-fn marks([low_counter, low_seq, counter, seq]: [u64; 4]) -> Marks {
-    Marks {
-        low_water: Floor {
-            counter: low_counter,
-            seq: low_seq,
-        },
-        promised: Floor { counter, seq },
-    }
 }
 
 /// The words that make an insertion of marks update the row if it exists.
@@ -105,8 +95,11 @@ impl Tables {
         format!("tag = '{}' AND log = '{:032x}'", self.tag, self.log.0)
     }
 
-    pub(crate) fn key_values(self) -> [String; 2] {
-        [self.tag.to_string(), format!("{:032x}", self.log.0)]
+    pub(crate) fn row_key(self) -> RowKey {
+        RowKey {
+            tag: self.tag.to_string(),
+            log: format!("{:032x}", self.log.0),
+        }
     }
 
     /// The tag of a second row, whose `log_position` is the time when the marks were last stored, and whose two marks
@@ -115,6 +108,7 @@ impl Tables {
         format!("t{:.11}", self.tag.to_string())
     }
 
+    /// Reads the agent's row, if it has one for this log.
     pub(crate) async fn start(self, connection: &mut Connection) -> Result<Option<Row>, Error> {
         let (prefix, key) = (connection.prefix(), self.key());
         let rows = connection
@@ -129,8 +123,7 @@ impl Tables {
         connection: &mut Connection,
         branches: &[BranchId],
     ) -> Result<(Option<Row>, Listed), Error> {
-        let [tag, log] = self.key_values();
-        let (row, listed) = connection.look([&tag, &log], &self.ids(branches)).await?;
+        let (row, listed) = connection.look(&self.row_key(), &self.ids(branches)).await?;
         let start = row.map(|row| read_row(&row, connection.prefix()));
         Ok((start.transpose()?, listed))
     }
@@ -143,7 +136,8 @@ impl Tables {
             .ok_or(Error::Replaced)
     }
 
-    /// Stores a new incarnation in place of that of `last`. If another agent does the same, only one of them is stored.
+    /// Stores a new incarnation in place of that of `last`. If another agent does the same, only one of them is stored,
+    /// so the caller must read the row again.
     pub(crate) async fn raise_incarnation(
         self,
         connection: &mut Connection,
@@ -192,8 +186,7 @@ impl Tables {
     }
 
     pub(crate) async fn wait_for_standbys(self, connection: &mut Connection) -> Result<(), Error> {
-        let [tag, log] = self.key_values();
-        connection.wait_for_standbys([&tag, &log]).await
+        connection.wait_for_standbys(&self.row_key()).await
     }
 
     /// Keeps the row and its table as they are, until the open transaction ends.
@@ -246,18 +239,14 @@ impl Tables {
         connection.execute(&write).await
     }
 
-    /// The logs of the original, if the database was restored with a site (N9). No agent of theirs has joined it since.
+    /// If the database was restored as a copy of another site, that site's logs. The restore has set their incarnations
+    /// to 0 (N9).
     pub(crate) async fn logs_of_original(self, connection: &mut Connection) -> Result<Vec<Lineage>, Error> {
         let (prefix, tag) = (connection.prefix(), self.tag);
-        let rows = connection
-            .rows(&format!(
-                "SELECT log FROM {prefix}mark WHERE tag = '{tag}' AND incarnation = 0"
-            ))
-            .await?;
-        Ok(rows
-            .iter()
-            .filter_map(|row| u128::from_str_radix(&row[0], 16).ok().map(Lineage))
-            .collect())
+        let read = format!("SELECT log FROM {prefix}mark WHERE tag = '{tag}' AND incarnation = 0");
+        let rows = connection.rows(&read).await?.concat();
+        let logs = rows.iter().filter_map(|log| u128::from_str_radix(log, 16).ok());
+        Ok(logs.map(Lineage).collect())
     }
 
     /// Whether any agent has a row. The table is empty only before the first start, and while a dump is being loaded.
@@ -272,31 +261,25 @@ impl Tables {
         connection: &mut Connection,
         branches: &[BranchId],
     ) -> Result<(Vec<bool>, Marks), Error> {
-        let ([tag, log], ids) = (self.key_values(), self.ids(branches));
-        let (stored, found) = connection.proofs([&tag, &log], &ids).await?;
-        let found: HashSet<String> = found.into_iter().collect();
-        Ok((
-            ids.iter().map(|id| found.contains(&id.to_string())).collect(),
-            marks(stored),
-        ))
+        let ids = self.ids(branches);
+        let Proofs { marks, found } = connection.proofs(&self.row_key(), &ids).await?;
+        let is_proven = |id: &XaId| found.contains(&id.to_string());
+        Ok((ids.iter().map(is_proven).collect(), marks))
     }
 
-    /// Commits a branch. Returns whether it is certainly no longer prepared, and the marks if its proof was read too.
+    /// Commits a branch. The result has the marks if the branch's proof was found in the same round trip.
     pub(crate) async fn commit_and_read(
         self,
         connection: &mut Connection,
         branch: BranchId,
-    ) -> Result<(bool, Option<Marks>), Error> {
-        let ([tag, log], id) = (
-            self.key_values(),
-            XaId {
-                branch,
-                tag: self.tag,
-            },
-        );
-        let (is_gone, proofs) = connection.commit_and_read([&tag, &log], &id).await?;
-        let proven = proofs.filter(|(_, found)| is_gone && found.contains(&id.to_string()));
-        Ok((is_gone, proven.map(|(stored, _)| marks(stored))))
+    ) -> Result<Finished<Marks>, Error> {
+        let (key, tag) = (self.row_key(), self.tag);
+        let id = XaId { branch, tag };
+        let Finished::Gone(proofs) = connection.commit_and_read(&key, &id).await? else {
+            return Ok(Finished::Unsure);
+        };
+        let proven = proofs.filter(|one| one.found.contains(&id.to_string()));
+        Ok(Finished::Gone(proven.map(|one| one.marks)))
     }
 
     /// The proofs with this agent's tag and one of these deadlines, of any log.

@@ -10,11 +10,10 @@ use covenant_participant::waits::{BoxFuture, CancelWait, LockWait, LockWaits, Lo
 use covenant_postgres::locks;
 use tokio::time::Instant;
 
-use crate::activity::Activity;
 use crate::connection::Connection;
-use crate::neighbours::Neighbours;
+use crate::context::Context;
 use crate::own::Own;
-use crate::{Database, Error, Problem, mysql};
+use crate::{Error, Problem, mysql};
 
 /// While a right is lacking, the agent connects again after this time. In MySQL and MariaDB, a global right that is granted
 /// applies only to new connections.
@@ -24,15 +23,15 @@ const RIGHTS_PERIOD: Duration = Duration::from_secs(5);
 const IDLE_PAUSE: Duration = Duration::from_secs(60);
 
 pub(crate) struct Watcher {
-    database: Arc<Database>,
+    agent: Arc<Context>,
     own: Own,
-    activity: Activity,
-    neighbours: Arc<Neighbours>,
-    /// Whether the last look was left out.
+    /// Whether the last look was left out, because the agent was idle.
     is_resting: bool,
-    /// It is put back only after a call that left its connection usable.
+    /// The connection. A call takes it out, and puts it back only if it is still usable.
     open: Option<Open>,
+    /// Whether the lack of the right to cancel has been logged.
     has_warned: bool,
+    /// Whether the last attempt to cancel a statement failed. Only then is the lack of that right reported.
     cancel_has_failed: bool,
 }
 
@@ -49,17 +48,10 @@ enum Server {
 }
 
 impl Watcher {
-    pub(crate) fn new(
-        database: Arc<Database>,
-        own: Own,
-        activity: Activity,
-        neighbours: Arc<Neighbours>,
-    ) -> Self {
+    pub(crate) fn new(agent: Arc<Context>, own: Own) -> Self {
         Self {
-            database,
+            agent,
             own,
-            activity,
-            neighbours,
             is_resting: false,
             open: None,
             has_warned: false,
@@ -68,10 +60,9 @@ impl Watcher {
     }
 
     async fn connect(&self) -> Result<Connection, Error> {
-        let mut connection = self.database.connect().await?;
-        self.neighbours
-            .login
-            .note_lacking(&connection.rights_on_waits().await?);
+        let mut connection = self.agent.database.connect().await?;
+        let lacking = connection.rights_on_waits().await?;
+        self.agent.neighbours.login.note_lacking(&lacking);
         Ok(connection)
     }
 
@@ -80,7 +71,7 @@ impl Watcher {
         if let Some(open) = self.open.take().filter(is_current) {
             return Ok(open);
         }
-        let server = match (self.connect().await?, self.database.mysql()) {
+        let server = match (self.connect().await?, self.agent.database.mysql()) {
             (Connection::Postgres(open), _) => Server::Postgres(open.client),
             (Connection::MySql(mut open), address) => {
                 let address = address.expect("the connection was made with that address");
@@ -98,7 +89,8 @@ impl Watcher {
 
     /// The rights that the login lacked when they were last read.
     fn lacking(&mut self) -> String {
-        let lacking = self.neighbours.login.lacking.borrow().clone().unwrap_or_default();
+        let login = &self.agent.neighbours.login;
+        let lacking = login.lacking.borrow().clone().unwrap_or_default();
         // The right to cancel may never be needed, so its lack is no lasting problem until a cancel has failed.
         let (to_cancel, to_see): (Vec<_>, _) =
             lacking.into_iter().partition(|one| one.code == Problem::CANCEL);
@@ -116,16 +108,17 @@ impl Watcher {
 
     async fn try_look(&mut self) -> Result<Look, Error> {
         let mut look = Look::default();
-        self.is_resting = self.activity.is_idle();
+        self.is_resting = self.agent.activity.is_idle();
         if self.is_resting {
             self.open = None;
-            let is_unknown = self.neighbours.login.lacking.borrow().is_none();
+            let login = self.agent.neighbours.login.clone();
+            let is_unknown = login.lacking.borrow().is_none();
             let period = if is_unknown {
                 RIGHTS_PERIOD
             } else {
-                self.database.idle_period
+                self.agent.database.idle_period
             };
-            if (is_unknown || !self.lacking().is_empty()) && self.neighbours.login.claim_reading(period) {
+            if (is_unknown || !self.lacking().is_empty()) && login.claim_reading(period) {
                 // The session reports a database that refuses its login.
                 drop(self.connect().await);
             }
@@ -140,7 +133,7 @@ impl Watcher {
         }
         look.waits = waits?;
         if !look.waits.is_empty() {
-            self.activity.note();
+            self.agent.activity.note();
         }
         Ok(look)
     }
@@ -176,13 +169,8 @@ impl LockWaits for Watcher {
     }
 
     fn idle_pause(&self) -> Option<Duration> {
-        let has_rights = self
-            .neighbours
-            .login
-            .lacking
-            .borrow()
-            .as_deref()
-            .is_some_and(Problem::allow_waits);
+        let lacking = self.agent.neighbours.login.lacking.borrow();
+        let has_rights = lacking.as_deref().is_some_and(Problem::allow_waits);
         let pause = if has_rights && !self.cancel_has_failed {
             IDLE_PAUSE
         } else {
@@ -194,7 +182,7 @@ impl LockWaits for Watcher {
     fn woken(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             match self.is_resting {
-                true => self.activity.until_busy().await,
+                true => self.agent.activity.until_busy().await,
                 false => std::future::pending().await,
             }
             self.is_resting = false;

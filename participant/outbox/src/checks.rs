@@ -68,9 +68,10 @@ pub(crate) fn judge(
     event_id: &str,
     time_ms: i64,
     claimed: bool,
-    recalled: (Option<Vec<u8>>, Option<i64>),
+    result: Option<Vec<u8>>,
+    horizon_ms: Option<i64>,
 ) -> Result<Option<Taken>, Error> {
-    match recalled {
+    match (result, horizon_ms) {
         (Some(result), _) => Ok(Some(Taken { result, repeat: true })),
         (None, Some(horizon_ms)) if time_ms < horizon_ms => Err(Error::TooOld {
             event_id: event_id.into(),

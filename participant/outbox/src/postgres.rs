@@ -123,7 +123,7 @@ async fn claim(tx: &Client, consumer: &str, event_id: &str, time_ms: i64) -> Res
     let claimed = run(tx, "claim", row).await? == 1;
     run(tx, "check_snapshot", &[]).await?;
     let found = tx.query_typed_one(statement("recall"), &row[..2]).await?;
-    checks::judge(event_id, time_ms, claimed, (found.get(0), found.get(1)))
+    checks::judge(event_id, time_ms, claimed, found.get(0), found.get(1))
 }
 
 /// Forgets a consumer's events from before a time, and returns how many. [`once`] refuses such events from now on.

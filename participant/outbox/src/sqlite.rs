@@ -70,8 +70,9 @@ pub fn once<E: From<Error>>(
 
 fn claim(tx: &Connection, consumer: &str, event_id: &str, time_ms: i64) -> Result<Option<Taken>, Error> {
     let claimed = run(tx, "claim", (consumer, event_id, time_ms))? == 1;
-    let recalled = prepare(tx, "recall")?.query_row([consumer, event_id], |row| row.try_into())?;
-    checks::judge(event_id, time_ms, claimed, recalled)
+    let (result, horizon_ms) =
+        prepare(tx, "recall")?.query_row([consumer, event_id], |row| row.try_into())?;
+    checks::judge(event_id, time_ms, claimed, result, horizon_ms)
 }
 
 /// Forgets a consumer's events from before a time, and returns how many. [`once`] refuses such events from now on.

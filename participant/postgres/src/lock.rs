@@ -13,11 +13,11 @@ use crate::pool::LOCK_PAUSE;
 use crate::{Connection, Error, LOCK_TIMEOUT_MS};
 
 /// The first key of the second lock: "covn" as an integer, plus 1.
-const MARK: u32 = 1_668_249_199;
+const SECOND_LOCK: u32 = 1_668_249_199;
 
 /// One process's claim to an advisory lock, across its connections.
 pub struct SessionLock {
-    mark: u32,
+    token: u32,
     /// Whether an earlier session of this process may have the lock.
     may_hold: AtomicBool,
 }
@@ -25,7 +25,7 @@ pub struct SessionLock {
 impl Default for SessionLock {
     fn default() -> Self {
         Self {
-            mark: (uuid::Uuid::new_v4().as_u128() as u32) >> 1,
+            token: (uuid::Uuid::new_v4().as_u128() as u32) >> 1,
             may_hold: AtomicBool::new(false),
         }
     }
@@ -37,12 +37,12 @@ impl SessionLock {
     /// # Errors
     /// [`Error::Abandoned`] if an earlier session of this process has the lock and does not end; a database error.
     pub async fn take(&self, connection: &Connection, keys: &str, wait: Duration) -> Result<bool, Error> {
-        let (mark, began) = (self.mark, Instant::now());
+        let (token, began) = (self.token, Instant::now());
         let take = format!(
-            "SELECT CASE WHEN pg_try_advisory_lock({keys}) THEN pg_try_advisory_lock_shared({MARK}, {mark}) END"
+            "SELECT CASE WHEN pg_try_advisory_lock({keys}) THEN pg_try_advisory_lock_shared({SECOND_LOCK}, {token}) END"
         );
         let own = format!(
-            "FROM pg_locks WHERE locktype = 'advisory' AND (classid, objid, objsubid) = ({MARK}, {mark}, 2) \
+            "FROM pg_locks WHERE locktype = 'advisory' AND (classid, objid, objsubid) = ({SECOND_LOCK}, {token}, 2) \
              AND pid <> pg_backend_pid()"
         );
         loop {

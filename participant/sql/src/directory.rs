@@ -38,8 +38,10 @@ pub(crate) struct Answer {
     pub(crate) identity: u128,
     /// The agent's role, if it accepts attestations.
     role: Option<u32>,
+    /// The coordinator's wall clock in milliseconds, from before `received`.
     clock: u64,
     received: Instant,
+    /// From this time on, a transaction waits briefly for a newer answer before it uses this one.
     renew: Instant,
 }
 
@@ -50,7 +52,8 @@ impl Answer {
     }
 }
 
-/// An agent that wants attestations.
+/// An agent that accepts *attestations*: the library reads, while it prepares, what the agent would query before its
+/// vote.
 #[derive(Clone, Copy)]
 pub(crate) struct Asker {
     pub(crate) role: u32,
@@ -76,7 +79,7 @@ type Answers = Mutex<HashMap<String, Answer>>;
 pub(crate) struct Directory {
     pub(crate) client: Client,
     answers: Arc<Answers>,
-    /// Until then, no transaction that can do without an answer waits for a first one.
+    /// Set after a wait for a first answer was in vain. Until then, only transactions that need an answer wait for one.
     silent_until: Mutex<Option<Instant>>,
     /// When a failure of each database was last reported.
     reported: Mutex<HashMap<String, Instant>>,
@@ -181,6 +184,7 @@ impl Directory {
         self.answers().get(name).map(|answer| answer.identity)
     }
 
+    /// Drops all cached answers.
     pub(crate) fn forget(&self) {
         self.answers().clear();
     }

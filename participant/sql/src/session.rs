@@ -1,4 +1,8 @@
 //! Defines what a transaction needs from each kind of database.
+//!
+//! A transaction is *global* once it uses a second database, a service, an operation or an event. Only then does it
+//! need the coordinator. Its *root* is the application that began it; a service that the root calls has branches of its
+//! own.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -27,8 +31,11 @@ pub(crate) struct Plan {
     pub(crate) identity: Option<u128>,
     /// The agent, if it wants an attestation of this branch.
     pub(crate) asker: Option<Asker>,
+    /// `None` for a transaction in one database that was given no timeout.
     pub(crate) deadline: Option<Instant>,
+    /// `None` leaves the session's own limit as it is.
     pub(crate) lock_timeout: Option<Duration>,
+    /// Whether the branch may have to be prepared. If so, `id` is its real XA id, and its agent is told of it.
     pub(crate) is_global: bool,
     /// False in a called service.
     pub(crate) is_root: bool,
@@ -54,6 +61,7 @@ pub(crate) trait Pool: Any + Send + Sync {
     /// Whether a branch needs its XA id before its first statement.
     fn needs_id_first(&self) -> bool;
 
+    /// Takes a connection. Its transaction begins now, or with the first statement.
     fn open(&self, plan: Plan) -> BoxFuture<'_, Result<Box<dyn Session>, Error>>;
 
     /// What became of the commit of the session with this [ticket](Session::ticket), if the database can tell.
@@ -72,7 +80,9 @@ pub(crate) trait Session: Any + Send {
     /// Takes the plan of a transaction that has become global. Nothing is sent.
     fn replan(&mut self, plan: Plan);
 
-    /// Gives an idle branch the timeouts of its plan, and tells the agent whose it is, unless that is still in effect.
+    /// Gives a branch without a running statement the timeouts of its plan, and tells the agent which transaction the
+    /// session works for, so that deadlocks can be found. It repeats that only if a rollback to a savepoint has undone
+    /// it.
     fn announce(&mut self, has_rolled_back: bool) -> BoxFuture<'_, Result<(), Error>>;
 
     /// What this error of the application's statement means for the transaction, if the application catches it.
@@ -89,17 +99,20 @@ pub(crate) trait Session: Any + Send {
         self.will_prepare()
     }
 
-    /// Makes `will_prepare` exact, and lets the branch commit without a proof. Not every kind of database can.
+    /// Asks the database whether the branch has written, so that `will_prepare` is exact and the only writer can commit
+    /// in one phase. `None` if this kind of database cannot tell.
     fn check_as_unprepared(&mut self) -> Option<BoxFuture<'_, Result<(), Error>>> {
         None
     }
 
-    /// How another connection can ask about this branch's commit. Only `check_as_unprepared` learns that.
+    /// The database's own id of this transaction, by which another connection can ask whether its commit took effect.
+    /// It is known only after `check_as_unprepared`, and only if the branch has written.
     fn ticket(&self) -> Option<String> {
         None
     }
 
-    /// Claims a key, given in hex digits. Returns the id of the transaction that has used it, if there is one.
+    /// Inserts a business key, given in hex digits, and waits at most `wait` for another transaction that holds it.
+    /// Returns the id of the transaction that has used it, if there is one.
     fn claim<'a>(&'a mut self, key: &'a str, wait: Duration) -> BoxFuture<'a, Result<Option<String>, Error>>;
 
     /// Runs the library's statements about the savepoints of nested transactions.
@@ -111,7 +124,8 @@ pub(crate) trait Session: Any + Send {
     /// Commits the only branch of a transaction, or one that only read.
     fn commit(self: Box<Self>) -> BoxFuture<'static, Result<(), Error>>;
 
-    /// Returns the partial effect, if the branch of a global transaction could not undo all of its work.
+    /// Rolls the branch back. Returns an error only if a global transaction has changed something that this cannot
+    /// undo.
     fn roll_back(self: Box<Self>) -> BoxFuture<'static, Option<Error>>;
 }
 
@@ -122,11 +136,13 @@ pub(crate) enum Harm {
     Harmless,
     /// Only a global transaction. The database itself would commit the other statements.
     IfGlobal,
+    /// Any transaction.
     Always,
 }
 
 /// How the preparation of a branch ended.
 pub(crate) enum Vote {
+    /// The branch is prepared with its proof. The attestation lets its agent vote without a query.
     Prepared(Option<Attestation>),
     /// The branch is prepared, but the application may not read what an attestation needs.
     MayNotAttest,

@@ -60,7 +60,8 @@ impl Settings {
         })
     }
 
-    /// Draws the conclusions from a database's error that concern other transactions too.
+    /// Lets other transactions learn from this error: it drops cached answers that may have caused it, and tells the
+    /// coordinator if the database would fail them too.
     pub(crate) fn note(&self, database: &str, error: &Error) {
         // The error may be due to an old description of the database.
         if matches!(error, Error::Setup(_)) {
@@ -76,7 +77,7 @@ impl Settings {
         self.lock_timeout.unwrap_or(DEFAULT_LOCK_TIMEOUT)
     }
 
-    /// The log and the clock for a branch in this database, in a transaction that can do without them.
+    /// The coordinator's log and clock, for a branch that may never need them. `None` if it does not answer soon.
     pub(crate) async fn clock_if_near(&self, name: &str) -> Option<Answer> {
         let others = self.databases.iter().map(|one| &*one.name);
         let names = Vec::from_iter([name].into_iter().chain(others.filter(|other| *other != name)));

@@ -20,7 +20,9 @@ use crate::wire::Stamp;
 /// The work of a transaction, or of a called service. All branches have the same stamp.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Work {
+    /// The prepared branches in each database.
     lists: BTreeMap<String, Vec<BranchId>>,
+    /// The operation for each participant that is no database.
     operations: BTreeMap<String, Bytes>,
     pub(crate) events: Vec<Event>,
 }

@@ -15,7 +15,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row, Value, from_row};
 
 use crate::prepared::Prepared;
-use crate::reads::{Listed, Proofs, START};
+use crate::reads::{self, Finished, Listed, Proofs, RowKey, START};
 use crate::{Error, Problem};
 pub(crate) use address::Address;
 pub(crate) use check::{check, check_again, names, rights_on_waits};
@@ -53,6 +53,8 @@ pub(crate) fn begin(max_silence: Duration) -> String {
 pub(crate) const RESET: &str =
     "; SET wait_timeout = DEFAULT, net_read_timeout = DEFAULT, net_write_timeout = DEFAULT";
 
+/// Connects and checks the database. Without the agent's tables, it creates them if `is_new`, and otherwise gives
+/// `None`.
 pub(crate) async fn open(address: &Address, is_new: bool) -> Result<Option<Link>, Error> {
     let mut connection = address.connect().await?;
     check_again(&mut connection, address.is_durable).await?;
@@ -163,7 +165,7 @@ pub(crate) async fn find_prepared(connection: &mut Conn, ids: &[XaId]) -> Result
 
 pub(crate) async fn look(
     connection: &mut Conn,
-    [tag, log]: [&str; 2],
+    RowKey { tag, log }: &RowKey,
     ids: &[XaId],
 ) -> Result<(Option<Vec<String>>, Listed), Error> {
     let start = format!("SELECT {START} FROM covenant_mark WHERE tag = '{tag}' AND log = '{log}'");
@@ -173,22 +175,23 @@ pub(crate) async fn look(
 
 pub(crate) async fn commit_and_read(
     connection: &mut Conn,
-    key: [&str; 2],
+    key: &RowKey,
     id: &XaId,
-) -> Result<(bool, Option<Proofs>), Error> {
+) -> Result<Finished<Proofs>, Error> {
     let commit = format!("XA COMMIT {}", id.for_mysql());
     let read = read_proofs(key, &[id.branch.deadline.cast_signed()]);
     match each(connection, [&commit, "XA RECOVER", &read]).await {
         Ok([_, recovered, proofs]) => {
             let is_gone = listed(recovered, std::slice::from_ref(id)) == [None];
-            Ok((is_gone, Some(proofs_in(proofs))))
+            Ok(Finished::new(is_gone, Some(proofs_in(proofs))))
         }
-        Err(error) if matches!(code(&error), Some(XAER_NOTA | XA_RBROLLBACK)) => Ok((false, None)),
+        Err(error) if matches!(code(&error), Some(XAER_NOTA | XA_RBROLLBACK)) => Ok(Finished::Unsure),
         Err(error) => Err(error.into()),
     }
 }
 
-/// It never says that the branch is gone, because MariaDB can answer OK and do nothing.
+/// Commits or rolls back a branch. It always returns `false`, "perhaps still prepared", because MariaDB can answer OK
+/// and do nothing.
 pub(crate) async fn finish(connection: &mut Conn, verb: &str, id: &XaId) -> Result<bool, Error> {
     match connection
         .query_drop(format!("XA {verb} {}", id.for_mysql()))
@@ -199,15 +202,11 @@ pub(crate) async fn finish(connection: &mut Conn, verb: &str, id: &XaId) -> Resu
     }
 }
 
-pub(crate) async fn proofs(
-    connection: &mut Conn,
-    key: [&str; 2],
-    deadlines: &[i64],
-) -> Result<Proofs, Error> {
+pub(crate) async fn proofs(connection: &mut Conn, key: &RowKey, deadlines: &[i64]) -> Result<Proofs, Error> {
     Ok(proofs_in(connection.query(read_proofs(key, deadlines)).await?))
 }
 
-fn read_proofs([tag, log]: [&str; 2], deadlines: &[i64]) -> String {
+fn read_proofs(RowKey { tag, log }: &RowKey, deadlines: &[i64]) -> String {
     let deadlines = Vec::from_iter(deadlines.iter().map(i64::to_string)).join(", ");
     format!(
         "SELECT NULL, low_counter, low_seq, promised_counter, promised_seq FROM covenant_mark WHERE tag = '{tag}' AND \
@@ -216,17 +215,17 @@ fn read_proofs([tag, log]: [&str; 2], deadlines: &[i64]) -> String {
 }
 
 fn proofs_in(rows: Vec<Row>) -> Proofs {
-    let (mut marks, mut found) = ([0; 4], Vec::new());
+    let mut proofs = Proofs::default();
     for row in rows {
         match from_row::<(Option<Vec<u8>>, u64, u64, u64, u64)>(row) {
-            (Some(proof), ..) => found.push(String::from_utf8_lossy(&proof).into_owned()),
-            (None, a, b, c, d) => marks = [a, b, c, d],
+            (Some(proof), ..) => drop(proofs.found.insert(String::from_utf8_lossy(&proof).into_owned())),
+            (None, a, b, c, d) => proofs.marks = reads::marks([a, b, c, d]),
         }
     }
-    (marks, found)
+    proofs
 }
 
-/// A statement that fails leaves the transaction open.
+/// The statements that insert and delete a proof in one transaction. One that fails leaves the transaction open.
 fn small_write(name: &str, max_silence: Duration) -> String {
     format!(
         "{}; INSERT INTO covenant_proof VALUES (0, '{name}'); \
@@ -235,7 +234,7 @@ fn small_write(name: &str, max_silence: Duration) -> String {
     )
 }
 
-/// USE makes the server read the login's rights on the schema again.
+/// Tests a write on a connection that stays usable. USE makes the server read the login's rights on the schema again.
 pub(crate) async fn write_in_place(
     connection: &mut Conn,
     schema: &str,

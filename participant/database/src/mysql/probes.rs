@@ -48,12 +48,13 @@ impl Probes {
         }
     }
 
+    /// The prepared branch that a probe has found to be this InnoDB transaction.
     pub(super) fn branch(&self, transaction: &str) -> Option<&XaId> {
         let mut all = self.branches.iter();
         all.find_map(|(id, one)| (one.transaction.as_deref() == Some(transaction)).then_some(id))
     }
 
-    /// Returns whether this waiter is a probe.
+    /// If this waiting connection is a probe, notes which transaction blocks it. Returns whether it is one.
     pub(super) fn learn(&mut self, waiter: u64, blockers: &[String]) -> bool {
         let is_probe =
             |one: &&mut Branch| (one.probe.as_ref()).is_some_and(|(id, _)| id.get() == Some(&waiter));

@@ -3,7 +3,7 @@
 //! These servers make that hard in three ways:
 //!
 //! * `innodb_trx` is a cache that is filled anew only if nobody has read it for 100 ms. Two agents that read it in turns would
-//!   see the same old rows for ever. So all agents look at the same moments of the server's clock. Each marks its query with
+//!   see the same old rows for ever. So all agents look at the same moments of the server's clock. Each labels its query with
 //!   the number of that *slot*, and believes the cache only if it shows such a query.
 //! * They do not say which transaction a connection works for. So an open branch has a row in `covenant_session`.
 //! * A prepared branch has no connection. So a *probe* waits for the lock on its proof, and the next look shows who blocks it.
@@ -58,6 +58,7 @@ pub(crate) struct Waits {
 
 /// One waiting lock.
 struct Waiting {
+    /// What finds its waiter in `innodb_trx`: the lock's id in MariaDB, and the transaction's in MySQL.
     key: String,
     lock: String,
     table: String,
@@ -87,6 +88,7 @@ impl Waits {
         then + at.saturating_duration_since(read).as_millis() as u64
     }
 
+    /// The beginning of the first slot that is not before `wanted`, and in which the cache can be filled anew.
     pub(crate) fn next_look(&self, wanted: Instant) -> Instant {
         let idle = self.looked.map_or(wanted, |looked| looked + CACHE_IDLE);
         let wanted = wanted.max(idle).max(Instant::now());
@@ -136,6 +138,7 @@ impl Waits {
         Ok(connection.query_first::<u8, _>(any).await?.is_none())
     }
 
+    /// The lock waits in this schema, and those of its branches in any other.
     pub(crate) async fn look(&mut self, connection: &mut Conn, own: &Own) -> Result<Vec<LockWait>, Error> {
         let found = self.read(connection).await;
         self.looked = Some(Instant::now());
@@ -242,7 +245,7 @@ impl Waits {
     /// Refreshes the cache, and returns the waiting connections by their key in the edges.
     async fn waiters(&mut self, connection: &mut Conn) -> Result<HashMap<String, Vec<u64>>, Error> {
         let slot = (self.server_time(Instant::now()) + 1) / SLOT_MS;
-        let mark = format!("SELECT /* covenant slot {slot} */");
+        let label = format!("SELECT /* covenant slot {slot} */");
         let key = if self.is_mariadb {
             "trx_requested_lock_id"
         } else {
@@ -257,8 +260,8 @@ impl Waits {
         }
         self.clock = now.first().map_or(self.clock, |now| (*now, Instant::now()));
         let list = format!(
-            "{mark} IF(trx_state = 'LOCK WAIT', CAST({key} AS CHAR), NULL), trx_mysql_thread_id FROM information_schema.innodb_trx \
-             WHERE trx_state = 'LOCK WAIT' OR trx_query LIKE '{mark}%'"
+            "{label} IF(trx_state = 'LOCK WAIT', CAST({key} AS CHAR), NULL), trx_mysql_thread_id FROM information_schema.innodb_trx \
+             WHERE trx_state = 'LOCK WAIT' OR trx_query LIKE '{label}%'"
         );
         let listed = connection.query::<(Option<String>, u64), _>(list).await;
         connection.query_drop("COMMIT").await?;

@@ -14,7 +14,7 @@ use tokio_postgres::types::ToSql;
 
 use super::Connection;
 use crate::Error;
-use crate::reads::{Listed, Proofs};
+use crate::reads::{self, Finished, Listed, Proofs, RowKey};
 
 const FIND_PREPARED: &str = "
     SELECT gid, CASE WHEN owner = current_user THEN true ELSE coalesce(pg_has_role(session_user, owner,
@@ -85,7 +85,7 @@ impl Connection {
         &self,
         statement: &WithMarks,
         first: &(dyn ToSql + Sync),
-        [tag, log]: [&str; 2],
+        RowKey { tag, log }: &RowKey,
     ) -> Result<Vec<Row>, Error> {
         let place_in = |rows: &[Row]| rows.first().and_then(|row| row.get::<_, Option<String>>(0));
         let (place, mut rows) = (self.hints().place.clone(), Vec::new());
@@ -101,15 +101,13 @@ impl Connection {
 
     pub(crate) async fn find_prepared(&self, ids: &[XaId]) -> Result<Listed, Error> {
         let gids = Vec::from_iter(ids.iter().map(XaId::for_postgres));
-        Ok(listed(
-            &gids,
-            &query(&self.client, FIND_PREPARED, &[&gids]).await?,
-        ))
+        let rows = query(&self.client, FIND_PREPARED, &[&gids]).await?;
+        Ok(listed(&gids, &rows))
     }
 
     pub(crate) async fn look(
         &mut self,
-        key: [&str; 2],
+        key: &RowKey,
         ids: &[XaId],
     ) -> Result<(Option<Vec<String>>, Listed), Error> {
         let gids = Vec::from_iter(ids.iter().map(XaId::for_postgres));
@@ -121,17 +119,23 @@ impl Connection {
 
     /// Returns when the synchronous standbys have everything that is visible now. They get the log in order, so it is enough
     /// that one write waits for them.
-    pub(crate) async fn wait_for_standbys(&self, key: [&str; 2]) -> Result<(), Error> {
+    pub(crate) async fn wait_for_standbys(&self, key: &RowKey) -> Result<(), Error> {
         self.with_marks(&WAIT, &"", key).await.map(drop)
     }
 
-    pub(crate) async fn proofs(&self, key: [&str; 2], deadlines: &[i64]) -> Result<Proofs, Error> {
+    pub(crate) async fn proofs(&self, key: &RowKey, deadlines: &[i64]) -> Result<Proofs, Error> {
         let rows = self.with_marks(&PROOFS, &deadlines, key).await?;
         let marks: Vec<Option<i64>> = rows[0].get(1);
         let marks = std::array::from_fn(|at| marks[at].unwrap_or_default().cast_unsigned());
-        Ok((marks, rows[0].get(2)))
+        let (marks, found) = (
+            reads::marks(marks),
+            rows[0].get::<_, Vec<String>>(2).into_iter().collect(),
+        );
+        Ok(Proofs { marks, found })
     }
 
+    /// Commits or rolls back a branch. Returns whether this statement has ended it, so that it is certainly no longer
+    /// prepared.
     pub(crate) async fn finish(&self, verb: &str, id: &XaId) -> Result<bool, Error> {
         let gid = id.for_postgres();
         let statement = format!("{verb} PREPARED '{gid}'");
@@ -144,10 +148,8 @@ impl Connection {
         {
             let owner =
                 "SELECT quote_ident(owner) FROM pg_prepared_xacts WHERE gid = $1 AND owner <> current_user";
-            let role = query(&self.client, owner, &[&gid])
-                .await?
-                .first()
-                .map(|row| row.get(0));
+            let rows = query(&self.client, owner, &[&gid]).await?;
+            let role = rows.first().map(|row| row.get(0));
             self.hints().preparer.clone_from(&role);
             result = self.run_as(role, &statement).await?;
         }
@@ -160,7 +162,8 @@ impl Connection {
         }
     }
 
-    /// The inner result is the statement's. If the role is refused, the statement says that it lacks the right.
+    /// Runs a statement under this role, and resets the role. The outer error means that the connection is unusable. If
+    /// the role is refused, the inner one is the statement's lack of the right.
     async fn run_as(
         &self,
         role: Option<String>,
@@ -176,16 +179,12 @@ impl Connection {
         Ok(result)
     }
 
-    pub(crate) async fn commit_and_read(
-        &self,
-        key: [&str; 2],
-        id: &XaId,
-    ) -> Result<(bool, Option<Proofs>), Error> {
+    pub(crate) async fn commit_and_read(&self, key: &RowKey, id: &XaId) -> Result<Finished<Proofs>, Error> {
         let deadlines = [id.branch.deadline.cast_signed()];
         let (is_gone, proofs) = join(self.finish("COMMIT", id), self.proofs(key, &deadlines)).await;
         match proofs {
-            Err(Error::Statement(_)) => Ok((is_gone?, None)),
-            proofs => proofs.and_then(|proofs| Ok((is_gone?, Some(proofs)))),
+            Err(Error::Statement(_)) => Ok(Finished::new(is_gone?, None)),
+            proofs => proofs.and_then(|proofs| Ok(Finished::new(is_gone?, Some(proofs)))),
         }
     }
 }

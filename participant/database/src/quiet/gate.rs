@@ -46,7 +46,8 @@ pub(super) struct Gate {
     pub(super) failures: u32,
     /// The oldest deadline that a new proof can have. Older rows are deleted ones that a long query may still keep.
     oldest: u64,
-    /// The answer to [`MYSQL_PREPARES`] from before the quiet point.
+    /// The answer to [`MYSQL_PREPARES`] when the database had got quiet. A change shows that something was prepared
+    /// since.
     prepares: Vec<Vec<String>>,
 }
 
@@ -87,13 +88,8 @@ impl Gate {
             Prepared::Branch(id) => id.to_string(),
             Prepared::Other(id) => id,
         };
-        Ok(self
-            .connection
-            .all_prepared()
-            .await?
-            .into_iter()
-            .map(id)
-            .collect())
+        let all = self.connection.all_prepared().await?;
+        Ok(all.into_iter().map(id).collect())
     }
 
     async fn list_with_holders(&mut self) -> Result<Vec<String>, Error> {
@@ -185,6 +181,7 @@ impl Gate {
         Ok(self.blockers.is_empty())
     }
 
+    /// Lets branches prepare again.
     pub(super) async fn open(&mut self) -> Result<(), Error> {
         let end = match self.connection {
             _ if !std::mem::take(&mut self.is_closed) => return Ok(()),
@@ -210,6 +207,7 @@ impl Gate {
         Err(Error::Broken(format!("{}: {why}", self.name)))
     }
 
+    /// Why the database is no longer quiet, if it is not.
     async fn intruder(&mut self) -> Result<Option<&'static str>, crate::Error> {
         let all = self.connection.all_prepared().await?;
         if let Connection::MySql(_) = self.connection {

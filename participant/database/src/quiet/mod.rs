@@ -1,4 +1,4 @@
-//! Makes a quiet point: a span in which some databases have no prepared branch (protocol.md, section 19).
+//! Makes a quiet point: a short time in which some databases have no prepared branch (protocol.md, section 19).
 //!
 //! It runs in the operator's process, and needs neither the coordinator nor an agent. It only delays branches, so no
 //! outcome depends on it.

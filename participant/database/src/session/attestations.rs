@@ -1,4 +1,7 @@
 //! Gives the judge of attestations its clock, and tells the operator if it accepts none (A26).
+//!
+//! An *attestation* is a library's word that its branch is prepared. It saves the *look*, the agent's own query before
+//! a vote.
 
 use std::time::Duration;
 

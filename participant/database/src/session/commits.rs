@@ -13,6 +13,7 @@ use futures_util::FutureExt;
 use super::requests::Lane;
 use super::work::Batch;
 use super::{Done, Session};
+use crate::reads::Finished;
 
 /// How long a proof waits that no caller waits for. The coordinator repeats COMMIT after 200 ms by default.
 const PROOF_PERIOD: Duration = Duration::from_millis(50);
@@ -25,16 +26,21 @@ pub(super) struct Commits {
     running: usize,
     /// The attempts among them whose callers want an early answer.
     early: BTreeSet<Xid>,
-    /// The task whose branches are certainly no longer prepared, while the machine takes its next steps.
+    /// Set only while the machine takes the answer to a task whose branches are certainly no longer prepared. Its next
+    /// requests are then answered without a query.
     gone: Option<(Task, Proof)>,
-    /// What the coordinator is about to be told.
+    /// The attempts whose callers may be answered early, until the next frame tells the coordinator.
     pub(super) visible: Vec<Xid>,
+    /// The requests for proofs that no caller waits for. They are read together after [`PROOF_PERIOD`].
     deferred: Batch,
 }
 
 enum Proof {
+    /// It was read together with the commit.
     Read(Answer),
+    /// It must be read at once.
     Awaited,
+    /// It may wait, because the caller is answered early.
     Deferred,
 }
 
@@ -70,14 +76,14 @@ impl Session<'_> {
                 [branch] if is_awaited && is_alone && branch.log == work.tables.log => {
                     work.commit_and_read(branch.clone()).await
                 }
-                _ => (work.finish(decision, &branches).await).map(|is_gone| (is_gone, None)),
+                _ => (work.finish(decision, &branches).await).map(|is_gone| Finished::new(is_gone, None)),
             };
             Done::Finished(task, result)
         });
     }
 
-    /// Without a result, the statement has failed.
-    pub(super) fn finished(&mut self, task: Task, result: Option<(bool, Option<Answer>)>) {
+    /// Takes the end of a task's commit or rollback. `None` means that the statement has failed.
+    pub(super) fn finished(&mut self, task: Task, result: Option<Finished<Answer>>) {
         let commits = &mut self.commits;
         commits.running -= 1;
         let early = match task {
@@ -85,7 +91,7 @@ impl Session<'_> {
             _ => None,
         };
         let answer = result.as_ref().map_or(Answer::Failed, |_| Answer::Done);
-        if let Some((true, proofs)) = result {
+        if let Some(Finished::Gone(proofs)) = result {
             commits.visible.extend(early);
             let unread = early.map_or(Proof::Awaited, |_| Proof::Deferred);
             commits.gone = Some((task.clone(), proofs.map_or(unread, Proof::Read)));

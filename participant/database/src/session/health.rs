@@ -25,11 +25,13 @@ const SLOW: Duration = Duration::from_secs(5);
 
 /// What the session's tests have found so far.
 struct Tests {
+    /// Whether the last test failed or was slow.
     has_failed: bool,
     /// When an idle database must write, and when it must log in, although its neighbours' tests have passed.
     write_due: Instant,
     login_due: Instant,
-    /// What a login depended on before the last one, if that was read.
+    /// The server's settings and rights that a login depends on, as read before the last login that passed. A change
+    /// makes the agent log in again.
     conditions: Option<String>,
 }
 
@@ -104,11 +106,12 @@ impl Work<'_> {
         Ok(self.conclude(tests, result))
     }
 
-    /// Returns what a login depends on. There is nothing if the write fails, and the test on a new connection says why.
+    /// Writes on a connection that the agent has, and returns [`Tests::conditions`]. `None` if the write fails, and the
+    /// test on a new connection then says why.
     async fn write_in_place(&self, tests: &mut Tests) -> Result<Option<String>, Error> {
-        let ([tag, log], name) = (self.tables.key_values(), self.test_name());
+        let (key, name) = (self.tables.row_key(), self.test_name());
         let write = async |open: &mut Connection| {
-            (open.write_in_place([&tag, &log], (&self.place, &name), self.progress.max_silence)).await
+            (open.write_in_place(&key, &self.place, &name, self.progress.max_silence)).await
         };
         match self.watch(tests, self.pool.with(write)).await {
             Err(Error::Statement(_)) => Ok(None),
@@ -130,6 +133,7 @@ impl Work<'_> {
         step.await
     }
 
+    /// Reports a test's result if that is due, and returns the pause until the next.
     fn conclude(&self, tests: &mut Tests, result: Result<(), Error>) -> Duration {
         let had_failed = std::mem::replace(&mut tests.has_failed, result.is_err());
         match result {

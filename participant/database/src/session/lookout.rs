@@ -1,6 +1,7 @@
 //! Wakes an idle agent when its server shows a prepared transaction or a lock wait in its database (A27).
 //!
-//! One of the idle agents of a server has the post of the lookout, and asks for all of them on its own connection.
+//! One of the idle agents of a server, the *lookout*, asks for all of them on its own connection. It holds a lock
+//! meanwhile, the *post*, for which the others wait.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -13,7 +14,7 @@ use tokio::time::{sleep_until, timeout};
 use super::work::Work;
 use crate::connection::Connection;
 use crate::glance::{Glance, Glances};
-use crate::neighbours::Lookout;
+use crate::neighbours::{Lookout, View};
 use crate::{Error, Problem};
 
 /// When a glance has taken this long, the next agent takes the post, because only this connection may be broken.
@@ -42,14 +43,12 @@ impl Work<'_> {
         }
     }
 
-    /// Waits until the agent is idle.
+    /// Waits until the agent is idle. Returns its lookout, and whether that one asks for lock waits too.
     async fn lookout(&self) -> (Arc<Lookout>, bool) {
         self.activity.until_idle().await;
         let with_waits = self.asks_for_waits(self.neighbours.login.lacking.borrow().as_deref());
-        (
-            self.neighbours.lookout((self.instance.clone(), with_waits)),
-            with_waits,
-        )
+        let instance = self.instance.clone();
+        (self.neighbours.lookout(View { instance, with_waits }), with_waits)
     }
 
     /// PostgreSQL shows every login where somebody waits. The others show that only with a right.
@@ -81,7 +80,8 @@ impl Work<'_> {
         }
     }
 
-    /// It ends only between two statements, because a future that is dropped loses its connection.
+    /// Waits for the post and holds it, again and again, until the agent is busy. It ends only between two statements,
+    /// because a future that is dropped loses its connection.
     async fn take_turns(&self, lookout: &Lookout, with_waits: bool) -> Result<(), Error> {
         let (mut left, mut begun) = (pin!(self.until_left(with_waits)), None);
         loop {

@@ -3,6 +3,7 @@
 //! It uses a connection of its own, because finding a key by its transaction reads the whole table. Many idle agents would
 //! all log in at once, so they use the one that they have.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use covenant_agent::xa::{self, XaId};
@@ -29,10 +30,8 @@ impl Work<'_> {
             };
             let answer = async |connection: &mut Connection| {
                 // After a failover, the address may lead to a server that the coordinator has not admitted.
-                (self
-                    .tables
-                    .own_start(connection, self.progress.stored().incarnation))
-                .await?;
+                let own = self.progress.stored().incarnation;
+                self.tables.own_start(connection, own).await?;
                 correct_keys(connection, &lookup).await?;
                 look(connection, self.tables, &lookup.xa_ids).await
             };
@@ -58,6 +57,7 @@ impl Work<'_> {
     }
 }
 
+/// Finds the proofs and the keys of these branches' transactions, and the rows of the keys that are asked for by name.
 async fn look(
     connection: &mut Connection,
     tables: Tables,
@@ -78,9 +78,11 @@ async fn look(
         return Ok(evidence);
     }
     // All branches of a transaction have one deadline, by which the proofs are sorted.
-    let (_, proofs) = connection.proofs([&tables.tag.to_string(), ""], &ids).await?;
+    let proofs = connection.proofs(&tables.row_key(), &ids).await?.found;
+    let proofs = proofs.iter().filter_map(|proof| XaId::parse(proof));
+    let proofs = BTreeSet::from_iter(proofs.map(|id| id.branch.transaction_id.to_string()));
     let asked = Vec::from_iter(ids.iter().map(|id| id.branch.transaction_id.to_string()));
-    let is_proven = |id: &&String| proofs.iter().any(|proof| proof.starts_with(*id));
+    let is_proven = |id: &&String| proofs.contains(id.as_str());
     evidence.proven = asked.iter().filter(is_proven).cloned().collect();
     let (prefix, asked) = (connection.prefix(), asked.join("', '"));
     let keys =
@@ -89,12 +91,8 @@ async fn look(
         let [key, transaction_id] = row.try_into().ok()?;
         Some(UsedKey { key, transaction_id })
     };
-    evidence.keys = connection
-        .rows(&keys)
-        .await?
-        .into_iter()
-        .filter_map(used)
-        .collect();
+    let rows = connection.rows(&keys).await?;
+    evidence.keys = rows.into_iter().filter_map(used).collect();
     Ok(evidence)
 }
 

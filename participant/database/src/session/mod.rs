@@ -32,22 +32,22 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::activity::Activity;
+use crate::Error;
 use crate::commands::{Command, Reply};
-use crate::coordinator::{Coordinator, Log};
-use crate::joining::Joined;
-use crate::neighbours::Neighbours;
+use crate::context::Context;
+use crate::coordinator::Log;
+use crate::joining::{Joined, Stream};
+use crate::reads::Finished;
 use crate::report::Reporter;
-use crate::{Database, Error};
 use attestations::Attestations;
 use commits::Commits;
 use pace::Pace;
-use progress::Writer;
 use requests::{Lane, Queue};
 use sweeps::Sweeps;
 use work::{Scan, Work};
 
-/// After the coordinator has announced its position, a settlement waits for two sweeps that began later.
+/// How many sweeps follow a frame of the coordinator before the agent may rest. An operator's settlement waits for two
+/// that began after its frame.
 const SWEEPS_AFTER_NEWS: u32 = 3;
 
 /// The pause before a job repeats what had to wait.
@@ -64,18 +64,24 @@ const MAX_ROUND: usize = 256;
 
 /// The result of something that the session started.
 enum Done {
-    /// The answers to these tasks, in order, and the lane of their statement with the time that it took.
-    Answers(Option<(Lane, Duration)>, Vec<Task>, Result<Vec<Answer>, Error>),
-    /// Whether the task's branches are certainly no longer prepared, and perhaps their proofs, which were read after that.
-    Finished(Task, Result<(bool, Option<Answer>), Error>),
+    /// The answer to one task's own statement or call.
+    Answered(Task, Result<Answer, Error>),
+    /// A lane's statement, the time that it took, and the answers to its tasks in their order.
+    Batch(Lane, Duration, Vec<Task>, Result<Vec<Answer>, Error>),
+    /// A commit or a rollback.
+    Finished(Task, Result<Finished<Answer>, Error>),
     /// The proofs that no caller waits for are read now.
     ProofsDue,
     Scanned(Result<Scan, Error>),
     /// When the question was sent, and its answer.
     Log(Instant, Result<Log, Error>),
+    /// A call whose answer is not needed.
     Sent(Result<(), Error>),
+    /// A task that runs beside the loop has found that the session must end.
     Ended(Error),
+    /// The branches that an attempt's COMMIT record names.
     Fetched(Xid, Result<Option<Vec<BranchId>>, Error>),
+    /// An operator's command. The inner error is a refusal.
     Resolved(XaId, BranchResolution, Reply, Result<Result<(), String>, Error>),
 }
 
@@ -94,8 +100,8 @@ struct Session<'a> {
     attestations: Attestations,
     /// The attempt whose attestation was accepted, while the machine takes its PREPARE.
     attested: Option<Xid>,
-    /// The lists from PREPARE. An attempt has one operation, so its COMMIT record has the same list. Each says whether its
-    /// caller wants an early answer.
+    /// The branches that each undecided attempt's PREPARE has named, and whether its caller wants an early answer. An
+    /// attempt has one operation, so its COMMIT record has the same list.
     lists: BTreeMap<Xid, (Vec<BranchId>, bool)>,
     /// The attempts whose list is being fetched from their COMMIT record.
     fetching: BTreeSet<Xid>,
@@ -103,36 +109,28 @@ struct Session<'a> {
     /// The highest position that the coordinator has sent.
     position: Lsn,
     sweeps: Sweeps,
+    /// Whether a sweep is waiting for the coordinator's clock. No other begins meanwhile.
     is_asking_for_log: bool,
+    /// When a failed request was last logged.
     logged: Option<Instant>,
 }
 
 /// Runs a session until it fails. `memory` gets the highest position of the coordinator's log.
 pub(crate) async fn run(
+    agent: &Context,
     joined: Joined,
-    (database, coordinator): (&Database, &Coordinator),
-    (neighbours, activity): (&Neighbours, &Activity),
     memory: &mut Joining,
     reporter: &mut Reporter,
     commands: &mut mpsc::Receiver<Command>,
 ) -> Error {
-    let work = Work::new(
-        (database, coordinator),
-        (neighbours, activity),
-        joined.tables,
-        (
-            Writer::new(joined.tables, joined.progress, joined.max_silence),
-            joined.has_other_logs,
-        ),
-        (joined.connection, joined.instance, joined.place),
-    );
+    let (database, work) = (&agent.database, Work::new(agent, joined.admitted));
     let mut session = Session {
         machine: Agent::default(),
         work: &work,
         former: joined.former.clone(),
         originals: joined.originals,
         reporter,
-        pace: Pace::new(database.idle_period, joined.judge.is_some(), neighbours),
+        pace: Pace::new(database.idle_period, joined.judge.is_some(), &agent.neighbours),
         running: FuturesUnordered::new(),
         lanes: Default::default(),
         to_promise: Floor::default(),
@@ -148,17 +146,10 @@ pub(crate) async fn run(
         is_asking_for_log: false,
         logged: None,
     };
-    let (log, former) = (joined.tables.log, joined.former);
+    let (log, former) = (work.tables.log, joined.former);
     session.step(Event::Welcome { log, former });
     session.step(Event::LowWater(work.progress.stored().low_water));
-    let Err(error) = session
-        .run(
-            joined.stream.first,
-            joined.stream.inbound,
-            &joined.stream.outbound,
-            commands,
-        )
-        .await;
+    let Err(error) = session.run(joined.stream, commands).await;
     memory.note_position(log, session.position);
     error
 }
@@ -166,12 +157,10 @@ pub(crate) async fn run(
 impl<'a> Session<'a> {
     async fn run(
         &mut self,
-        first: JoinResponse,
-        mut inbound: tonic::Streaming<JoinResponse>,
-        outbound: &mpsc::Sender<JoinRequest>,
+        mut stream: Stream,
         commands: &mut mpsc::Receiver<Command>,
     ) -> Result<Infallible, Error> {
-        self.frame(first)?;
+        self.frame(stream.first)?;
         let work = self.work;
         self.start(work.tend_pool().map(Done::Ended));
         self.start(work.test_health().map(Done::Ended));
@@ -184,7 +173,7 @@ impl<'a> Session<'a> {
         let coordinator = self.work.coordinator;
         loop {
             self.start_batches();
-            self.send(outbound)?;
+            self.send(&stream.outbound)?;
             if !is_retry_due && self.machine.wants_retry() {
                 is_retry_due = true;
                 retry.as_mut().reset(Instant::now() + RETRY_PAUSE);
@@ -193,7 +182,7 @@ impl<'a> Session<'a> {
                 sweep.as_mut().reset(self.pace.next);
             }
             tokio::select! {
-                frame = coordinator.next(&mut inbound) => self.frame(frame?)?,
+                frame = coordinator.next(&mut stream.inbound) => self.frame(frame?)?,
                 Some(done) = self.running.next() => self.round(done)?,
                 Some(command) = commands.recv() => self.command(command),
                 () = &mut retry, if is_retry_due => {
@@ -220,6 +209,8 @@ impl<'a> Session<'a> {
         self.running.push(work.boxed());
     }
 
+    /// Gives the machine an event, and then the answers that are known at once, until it needs the database or the
+    /// coordinator.
     fn step(&mut self, event: Event) {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
@@ -278,12 +269,8 @@ impl<'a> Session<'a> {
             self.message(frame::from_coordinator(message).map_err(invalid)?);
         }
         for question in frame.questions {
-            self.start(
-                self.work
-                    .coordinator
-                    .answer_history(question.number)
-                    .map(Done::Sent),
-            );
+            let answer = self.work.coordinator.answer_history(question.number);
+            self.start(answer.map(Done::Sent));
         }
         if let Some(mark) = frame.floor {
             self.step(Event::LowWater(ids::from_floor(mark)));
@@ -359,10 +346,12 @@ impl<'a> Session<'a> {
 
     fn done(&mut self, done: Done) -> Result<(), Error> {
         match done {
-            Done::Answers(lane, tasks, answers) => {
-                if let Some((lane, took)) = lane {
-                    self.lanes[lane as usize].ended(answers.is_ok().then_some(took));
-                }
+            Done::Answered(task, answer) => {
+                let answer = self.tolerate(answer)?.unwrap_or(Answer::Failed);
+                self.step(Event::Answer(task, answer));
+            }
+            Done::Batch(lane, took, tasks, answers) => {
+                self.lanes[lane as usize].ended(answers.is_ok().then_some(took));
                 let mut answers = self.tolerate(answers)?.unwrap_or_default().into_iter();
                 for task in tasks {
                     self.step(Event::Answer(task, answers.next().unwrap_or(Answer::Failed)));

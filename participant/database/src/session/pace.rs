@@ -1,4 +1,5 @@
-//! Decides when a session sweeps: every second, unless it is idle and its last sweep has left nothing to follow up (A27).
+//! Decides when a session sweeps (A27). It does so every second, but may *rest* while the agent is idle and its last
+//! sweep has left nothing to follow up. A rest lasts until the next thorough sweep.
 
 use std::time::Duration;
 
@@ -24,8 +25,9 @@ const WAKING_PAUSE: Duration = Duration::from_millis(50);
 pub(super) struct Pace {
     /// When the next sweep begins.
     pub(super) next: Instant,
-    /// The same for the next thorough one, and how much later that may be while the agent is idle.
+    /// When the next thorough sweep is due for a busy agent.
     thorough: Instant,
+    /// How much later that is for an idle one.
     idle_delay: Duration,
     is_attesting: bool,
     /// How many sweeps must begin before a rest.
@@ -45,11 +47,12 @@ impl Pace {
         }
     }
 
+    /// Notes that a sweep begins.
     pub(super) fn begin(&mut self) {
         (self.next, self.owed) = (Instant::now() + PERIOD, self.owed.saturating_sub(1));
     }
 
-    /// Whether the sweep that has begun is a thorough one.
+    /// Whether the sweep that has begun is a thorough one. If so, the next is due a period later.
     pub(super) fn take_thorough(&mut self, is_idle: bool) -> bool {
         let (now, delay) = (Instant::now(), self.idle_delay * u32::from(is_idle));
         let is_due = self.thorough + delay <= now;
@@ -59,6 +62,7 @@ impl Pace {
         is_due
     }
 
+    /// Puts the next sweep off, unless some are owed.
     pub(super) fn rest(&mut self) {
         let longest = self.is_attesting.then(|| Instant::now() + ATTESTING_REST);
         if self.owed == 0 {

@@ -30,6 +30,7 @@ pub(super) struct Pool {
     state: Mutex<State>,
     /// One permit for each idle connection.
     turns: Semaphore,
+    /// Wakes [`Pool::adapt`] when the last idle connection is taken.
     wanted: Notify,
     activity: Activity,
 }
@@ -37,10 +38,13 @@ pub(super) struct Pool {
 struct State {
     /// The one that was used last is at the back.
     idle: VecDeque<Connection>,
+    /// The connections that are open, idle or not. It is never 0.
     size: usize,
+    /// The requests that wait for a connection.
     waiting: usize,
     /// The fewest that were idle since the pool last considered closing one.
     fewest_idle: usize,
+    /// No connection is added before this time.
     grows_from: Instant,
 }
 
@@ -75,7 +79,8 @@ impl Pool {
         self.lend(VecDeque::pop_front, work).await
     }
 
-    /// A future that is dropped loses its connection. That happens only when the session ends.
+    /// Waits for an idle connection, and runs `work` on it. A future that is dropped loses its connection, which
+    /// happens only when the session ends.
     async fn lend<T>(
         &self,
         pick: fn(&mut VecDeque<Connection>) -> Option<Connection>,
@@ -156,6 +161,7 @@ impl Pool {
         usize::from(!self.activity.is_idle())
     }
 
+    /// Closes one connection if more than the spare one were idle all the time since the last review.
     fn review(&self) {
         if self.state().fewest_idle > self.spare() {
             self.close_one();
@@ -164,6 +170,7 @@ impl Pool {
         state.fewest_idle = state.idle.len();
     }
 
+    /// Whether another connection is needed and allowed.
     fn is_short(&self) -> bool {
         let state = self.state();
         state.idle.len() < state.waiting + self.spare()

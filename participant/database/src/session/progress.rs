@@ -22,6 +22,7 @@ pub(super) struct Step {
     pub(super) low_water: Floor,
 }
 
+/// Writes the agent's row of marks, and never into a database that has gone back.
 pub(super) struct Writer {
     tables: Tables,
     pub(super) max_silence: Duration,
@@ -48,6 +49,7 @@ impl Writer {
         self.rules().stored()
     }
 
+    /// Fails unless this connection leads to the session's database, with at least what the session has stored.
     pub(super) async fn check_not_restored(&self, connection: &mut Connection) -> Result<(), Error> {
         let stored = self.stored();
         stored.check(self.tables.start(connection).await?)?;
@@ -67,7 +69,8 @@ impl Writer {
         })
     }
 
-    /// Checks the database, and stores the step if it is news.
+    /// Checks that the database has not gone back, and raises the position and the mark as far as the step has higher
+    /// ones.
     pub(super) async fn store(&self, connection: &mut Connection, step: Step) -> Result<(), Error> {
         let _turn = self.turn.lock().await;
         let plan = self.rules().plan(step.position, step.low_water);
@@ -77,17 +80,16 @@ impl Writer {
         let write = async |connection: &mut Connection| {
             self.tables.lock(connection).await?;
             let write = plan.decide(self.read(connection, &plan).await?)?;
-            self.tables
-                .store(connection, write, step.now)
-                .await
-                .map(|()| write)
+            self.tables.store(connection, write, step.now).await?;
+            Ok(write)
         };
         let written = connection.in_transaction(self.max_silence, write).await?;
         self.rules().note_written(&plan, written);
         Ok(())
     }
 
-    /// Makes a change that commits only if the row has not gone back. A dump that was loaded since needs its proofs.
+    /// Makes a change that commits only if the agent's row has not gone back. So it never deletes the proofs of a dump
+    /// that was loaded meanwhile, which the next inventory needs.
     pub(super) async fn guarded(
         &self,
         connection: &mut Connection,

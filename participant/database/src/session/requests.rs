@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use covenant_agent::{Answer, BranchId, Request, Task};
-use covenant_rules::Floor;
 use futures_util::FutureExt;
 use tokio::time::Instant;
 
@@ -35,6 +34,7 @@ pub(super) enum Lane {
 pub(super) struct Queue {
     pub(super) waiting: Batch,
     under_way: usize,
+    /// Whether any statement has taken less than [`NEAR`]. From then on, only one is under way at a time.
     is_near: bool,
 }
 
@@ -69,9 +69,7 @@ impl Session<'_> {
     /// Starts a request or queues it. Returns its answer if that is known already.
     pub(super) fn request(&mut self, task: Task, request: Request) -> Option<Answer> {
         let work = self.work;
-        let one = |task, result: Result<Answer, _>| {
-            Done::Answers(None, vec![task], result.map(|answer| vec![answer]))
-        };
+        let one = Done::Answered;
         match request {
             Request::ListPrepared(_) if self.commits.is_gone(&task) => {
                 let (found, may_finish) = (Vec::new(), true);
@@ -93,12 +91,10 @@ impl Session<'_> {
             }
             Request::Finish(decision, branches) => self.finish(task, decision, branches),
             Request::DeleteProofs(_, mark, mut branches) => {
-                // The partners' rows then say how far the deletion has come.
+                // Oldest first, so that the partners' stored marks never pass a proof that a later batch deletes.
                 branches.sort_by_cached_key(|branch| self.machine.proven().get(branch).copied());
-                self.start(
-                    work.delete_proofs(self.progress(mark), branches, self.sweeps.is_thorough)
-                        .map(move |result| one(task, result)),
-                );
+                let deleted = work.delete_proofs(self.progress(mark), branches, self.sweeps.is_thorough);
+                self.start(deleted.map(move |result| one(task, result)));
             }
             Request::Scan(now) => {
                 let sweep = self.plan_sweep(now);
@@ -122,7 +118,7 @@ impl Session<'_> {
             let Some(batch) = self.lanes[lane as usize].take(may_overlap) else {
                 continue;
             };
-            let (work, mark): (_, Floor) = (self.work, self.to_promise);
+            let (work, mark) = (self.work, self.to_promise);
             self.start(async move {
                 let began = Instant::now();
                 let result = match lane {
@@ -130,11 +126,8 @@ impl Session<'_> {
                     Lane::Proofs => work.read_proofs(batch[0].1[0].log, &batch).await,
                     Lane::Promise => work.promise(mark).await.map(|()| vec![Answer::Done; batch.len()]),
                 };
-                Done::Answers(
-                    Some((lane, began.elapsed())),
-                    batch.into_iter().map(|(task, _)| task).collect(),
-                    result,
-                )
+                let tasks = batch.into_iter().map(|(task, _)| task).collect();
+                Done::Batch(lane, began.elapsed(), tasks, result)
             });
         }
     }

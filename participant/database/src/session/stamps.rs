@@ -1,6 +1,8 @@
 //! Answers the coordinator's questions about a snapshot (N4, N7).
 //!
-//! It uses the session's connections, so a stamp is written only into the database that has acknowledged the commits.
+//! A *stamp* is a random number that the agent writes while commits are paused. A reader that sees it knows that it
+//! reads this database, from that moment on. It is written on the session's connections, so only into the database that
+//! has acknowledged the commits.
 
 use std::time::Duration;
 
@@ -24,12 +26,8 @@ const RECENT_MS: UnixMillis = 60_000;
 impl Work<'_> {
     /// Answers until the session must end.
     pub(super) async fn serve_stamps(&self, former: Vec<Lineage>) -> Error {
-        let own = Vec::from_iter(
-            former
-                .iter()
-                .chain([&self.tables.log])
-                .map(|log| format!("{:032x}", log.0)),
-        );
+        let own = former.iter().chain([&self.tables.log]);
+        let own = Vec::from_iter(own.map(|log| format!("{:032x}", log.0)));
         loop {
             match self.answer_stream(&own).await {
                 // The session notices a coordinator that is away.
@@ -50,14 +48,11 @@ impl Work<'_> {
             return std::future::pending().await;
         };
         while let Ok(Some(ServeStampsResponse { stamp, now })) = questions.message().await {
-            let now = now
-                .as_ref()
-                .and_then(covenant_client::from_timestamp)
-                .unwrap_or_default();
+            let now = now.as_ref().and_then(covenant_client::from_timestamp);
             let mut answer = ServeStampsRequest::default();
             let work = async |connection: &mut Connection| {
                 match stamp {
-                    0 => answer.shared = is_shared(connection, own, now).await?,
+                    0 => answer.shared = is_shared(connection, own, now.unwrap_or(0)).await?,
                     _ => answer.prepared = self.stamp(connection, stamp).await?,
                 }
                 Ok(())
@@ -75,18 +70,13 @@ impl Work<'_> {
     /// Writes the stamp, and returns the XA ids of the prepared branches.
     async fn stamp(&self, connection: &mut Connection, stamp: i64) -> Result<Vec<String>, Error> {
         // The list comes first, so that a branch which it lacks has ended before the stamp, also on a replica.
-        let all = connection.all_prepared().await?.into_iter();
-        let mut ids = Vec::from_iter(all.filter_map(|one| match one {
-            Prepared::Branch(id) if id.tag == self.tables.tag => Some(id),
-            Prepared::Branch(_) | Prepared::Other(_) => None,
-        }));
+        let all = connection.all_prepared().await?;
+        let mut ids = Vec::from_iter(Prepared::with_tag(&all, self.tables.tag));
         // MySQL lists the branches of the server's other schemas too, whose agents may have the same name.
         if matches!(connection, Connection::MySql(_)) && ids.iter().any(|id| id.branch.log != self.tables.log)
         {
-            let logs = connection
-                .rows("SELECT log FROM covenant_mark WHERE incarnation > 0")
-                .await?
-                .concat();
+            let joined = "SELECT log FROM covenant_mark WHERE incarnation > 0";
+            let logs = connection.rows(joined).await?.concat();
             ids.retain(|id| logs.contains(&format!("{:032x}", id.branch.log.0)));
         }
         self.progress.store(connection, Step::default()).await?;

@@ -27,24 +27,26 @@ const MANY_PROOFS: usize = 5_000;
 /// What the sweeps of a session remember.
 #[derive(Default)]
 pub(super) struct Sweeps {
-    /// Whether the last one was thorough.
+    /// Whether the last sweep was thorough: it also checked the server's settings, and looked further back for proofs.
     pub(super) is_thorough: bool,
-    /// Whether one has been planned since the session began, or since its mark was held back.
+    /// False until a sweep has been planned that stores the mark. It is false again when a loss no longer holds the
+    /// mark back.
     has_stored: bool,
-    /// The coordinator's clock at the last one.
+    /// The coordinator's clock at the last sweep.
     now: UnixMillis,
-    /// The coordinator's last answer.
+    /// The low-water mark that the coordinator sent last.
     low_water: Floor,
     /// The deadline up to which the proofs were read.
     read_until: UnixMillis,
-    /// Whether there were more than one sweep reads.
+    /// Whether the last reading of overdue proofs was cut off at its limit.
     has_more: bool,
-    /// The unexplained ones among them.
+    /// The overdue proofs that the machine had not seen committed at the last reading.
     proofs: BTreeSet<BranchId>,
-    /// The branches that were prepared and overdue then or since, and so may get a proof with an older deadline.
+    /// The branches that were prepared and overdue since the last reading. Their proofs will have a deadline before
+    /// `read_until`.
     late: BTreeSet<BranchId>,
     overdue: Overdue,
-    /// When the first sweep ended.
+    /// When the first sweep ended. `overdue` counts its times from this.
     began: Option<Instant>,
 }
 
@@ -57,6 +59,7 @@ impl Sweeps {
         self.low_water = mark;
     }
 
+    /// As [`Sweep::proofs`].
     fn proofs_to_read(&self, is_thorough: bool) -> Option<(UnixMillis, Vec<BranchId>)> {
         if self.has_more || self.proofs.len() + self.late.len() > MANY_PROOFS {
             return is_thorough.then(|| (0, Vec::new()));
@@ -100,7 +103,7 @@ impl Session<'_> {
     }
 
     pub(super) fn scanned(&mut self, mut scan: Scan) {
-        // N9: MySQL lists the branches of an original on the same server. No operator may resolve them from here.
+        // MySQL also lists the branches of the site that this one was restored from. Nobody may resolve them here (N9).
         scan.prepared
             .retain(|one| !matches!(one, Prepared::Branch(id) if self.originals.contains(&id.branch.log)));
         let (tables, now) = (self.work.tables, scan.now);
@@ -116,17 +119,11 @@ impl Session<'_> {
             }
             // The machine drops a finding that a scan does not repeat.
             None => {
-                let findings = self.machine.findings().keys();
-                findings
-                    .filter(|branch| self.sweeps.proofs.contains(branch))
-                    .cloned()
-                    .collect()
+                let findings = self.machine.findings().keys().cloned();
+                findings.filter(|one| self.sweeps.proofs.contains(one)).collect()
             }
         };
-        let own = scan.prepared.iter().filter_map(|prepared| match prepared {
-            Prepared::Branch(id) if id.tag == tables.tag => Some(id.branch.clone()),
-            Prepared::Branch(_) | Prepared::Other(_) => None,
-        });
+        let own = Prepared::with_tag(&scan.prepared, tables.tag).map(|id| id.branch.clone());
         let uptime = self.sweeps.began.get_or_insert_with(Instant::now).elapsed();
         let prepared = self.sweeps.overdue.among(own, now, uptime.as_millis() as u64);
         let is_ours = |branch: &&BranchId| branch.log == tables.log || self.former.contains(&branch.log);
@@ -143,12 +140,9 @@ impl Session<'_> {
             findings: self.machine.findings(),
         });
         // Nothing deletes the proofs of a former log.
-        let has_proofs = self
-            .machine
-            .proven()
-            .values()
-            .any(|xid| xid.lineage == tables.log)
-            || self.work.progress.rules().has_leftovers();
+        let mut proven = self.machine.proven().values();
+        let has_proofs =
+            proven.any(|xid| xid.lineage == tables.log) || self.work.progress.rules().has_leftovers();
         // The mark is held back for a loss, and its settlement will wait for two sweeps that an older coordinator cannot
         // ask for.
         if self.sweeps.low_water == Floor::default() {

@@ -15,9 +15,12 @@ use super::pool::{MAX_CONNECTIONS, Pool};
 use super::progress::{Step, Writer};
 use crate::activity::Activity;
 use crate::connection::Connection;
+use crate::context::Context;
 use crate::coordinator::Coordinator;
+use crate::joining::Admitted;
 use crate::neighbours::Neighbours;
 use crate::prepared::Prepared;
+use crate::reads::{Finished, Instance};
 use crate::tables::Tables;
 use crate::{Database, Error, other_logs};
 
@@ -34,8 +37,9 @@ pub(super) type Batch = Vec<(Task, Vec<BranchId>)>;
 pub(super) struct Sweep {
     pub(super) now: UnixMillis,
     pub(super) progress: Step,
-    /// Whether it does nothing else.
+    /// Whether it only lists them, and neither checks nor stores the agent's row.
     pub(super) is_brief: bool,
+    /// Whether it checks the server's settings again, and reports the other logs.
     pub(super) checks: bool,
     /// The deadline from which it reads the overdue proofs, and the older branches whose proofs it looks for.
     pub(super) proofs: Option<(UnixMillis, Vec<BranchId>)>,
@@ -48,7 +52,9 @@ pub(super) struct Scan {
     pub(super) overdue_proofs: Option<Vec<BranchId>>,
 }
 
+/// What the requests of a session share. Its methods take `&self`, so that many run at once.
 pub(super) struct Work<'a> {
+    agent: &'a Context,
     pub(super) coordinator: &'a Coordinator,
     pub(super) database: &'a Database,
     pub(super) neighbours: &'a Neighbours,
@@ -61,7 +67,8 @@ pub(super) struct Work<'a> {
     pub(super) progress: Writer,
     /// Whether the database had marks of other logs when the session began.
     has_other_logs: bool,
-    pub(super) instance: Vec<Vec<String>>,
+    /// The running server on which the database was admitted.
+    pub(super) instance: Instance,
     /// What the server calls the database.
     pub(super) place: String,
     pub(super) pool: Pool,
@@ -70,26 +77,21 @@ pub(super) struct Work<'a> {
 }
 
 impl<'a> Work<'a> {
-    pub(super) fn new(
-        (database, coordinator): (&'a Database, &'a Coordinator),
-        (neighbours, activity): (&'a Neighbours, &'a Activity),
-        tables: Tables,
-        (progress, has_other_logs): (Writer, bool),
-        (connection, instance, place): (Connection, Vec<Vec<String>>, String),
-    ) -> Self {
+    pub(super) fn new(agent: &'a Context, admitted: Admitted) -> Self {
         Self {
-            coordinator,
-            database,
-            neighbours,
-            activity,
+            agent,
+            coordinator: &agent.coordinator,
+            database: &agent.database,
+            neighbours: &agent.neighbours,
+            activity: &agent.activity,
             stirred: Notify::new(),
-            tables,
+            tables: admitted.tables,
             problem: Mutex::default(),
-            progress,
-            has_other_logs,
-            instance,
-            place,
-            pool: Pool::new(connection, activity.clone()),
+            progress: Writer::new(admitted.tables, admitted.progress, admitted.max_silence),
+            has_other_logs: admitted.has_other_logs,
+            instance: admitted.instance,
+            place: admitted.place,
+            pool: Pool::new(admitted.connection, agent.activity.clone()),
             writers: Semaphore::new(MAX_WRITERS),
             calls: Semaphore::new(MAX_CALLS),
         }
@@ -104,6 +106,7 @@ impl<'a> Work<'a> {
         self.pool.adapt(|| self.further_connection()).await
     }
 
+    /// Opens a connection, and fails if it leads to another server than the session's.
     pub(super) async fn connect(&self) -> Result<Connection, Error> {
         let mut connection = self.database.connect().await?;
         match connection.instance().await? == self.instance {
@@ -112,17 +115,21 @@ impl<'a> Work<'a> {
         }
     }
 
+    /// The same, and it also fails if the database has gone back. Only such a connection may enter the pool.
     pub(super) async fn further_connection(&self) -> Result<Connection, Error> {
         let mut connection = self.connect().await?;
         self.progress.check_not_restored(&mut connection).await?;
         Ok(connection)
     }
 
+    /// Runs work that may wait for an fsync, on at most [`MAX_WRITERS`] connections at a time.
     pub(super) async fn write<T>(&self, work: impl AsyncFnOnce(&mut Connection) -> T) -> T {
         let _turn = self.writers.acquire().await;
         self.pool.with(work).await
     }
 
+    /// Finds the batch's branches among the prepared ones. Before a vote, it also makes sure that the database has not
+    /// gone back, and that the synchronous standbys have the branches.
     pub(super) async fn list_prepared(&self, batch: &Batch) -> Result<Vec<Answer>, Error> {
         let (branches, stored) = (flat(batch), self.progress.stored());
         let has_vote = batch.iter().any(|(task, _)| matches!(task, Task::Vote(_)));
@@ -153,14 +160,12 @@ impl<'a> Work<'a> {
         Ok(batch.iter().map(answer).collect())
     }
 
-    /// All branches of the batch belong to `log`.
+    /// Reads the batch's proofs, which all belong to `log`. It fails if the marks in the same snapshot have gone back.
     pub(super) async fn read_proofs(&self, log: Lineage, batch: &Batch) -> Result<Vec<Answer>, Error> {
         let (tables, branches) = (Tables { log, ..self.tables }, flat(batch));
         let stored = self.progress.stored();
-        let (found, marks) = self
-            .pool
-            .with(async |connection| tables.proofs(connection, &branches).await)
-            .await?;
+        let read = async |connection: &mut Connection| tables.proofs(connection, &branches).await;
+        let (found, marks) = self.pool.with(read).await?;
         if log == self.tables.log {
             stored.check_marks(marks)?;
         }
@@ -177,34 +182,32 @@ impl<'a> Work<'a> {
     }
 
     pub(super) async fn promise(&self, mark: Floor) -> Result<(), Error> {
-        self.write(async |connection| {
-            self.tables
-                .promise(connection, self.progress.stored().incarnation, mark)
-                .await
-        })
-        .await
+        let own = self.progress.stored().incarnation;
+        let raise = async |connection: &mut Connection| self.tables.promise(connection, own, mark).await;
+        self.write(raise).await
     }
 
     /// Returns whether all the branches are certainly no longer prepared.
     pub(super) async fn finish(&self, decision: Decision, branches: &[BranchId]) -> Result<bool, Error> {
         let mut are_gone = true;
         for id in self.tables.ids(branches) {
-            are_gone &= self
-                .write(async |connection| connection.finish(decision, &id).await)
-                .await?;
+            let finish = async |connection: &mut Connection| connection.finish(decision, &id).await;
+            are_gone &= self.write(finish).await?;
         }
         Ok(are_gone)
     }
 
-    /// Commits a branch of the session's log, and reads its proof in the same round trip. Returns whether the branch is
-    /// certainly no longer prepared, and then perhaps the answer about its proof.
-    pub(super) async fn commit_and_read(&self, branch: BranchId) -> Result<(bool, Option<Answer>), Error> {
+    /// Commits a branch of the session's log, and reads its proof in the same round trip. The result has the answer
+    /// about the proof only if that was there.
+    pub(super) async fn commit_and_read(&self, branch: BranchId) -> Result<Finished<Answer>, Error> {
         let (found, stored) = (vec![branch.clone()], self.progress.stored());
         let commit =
             async |connection: &mut Connection| self.tables.commit_and_read(connection, branch).await;
-        let (is_gone, marks) = self.write(commit).await?;
+        let Finished::Gone(marks) = self.write(commit).await? else {
+            return Ok(Finished::Unsure);
+        };
         marks.map_or(Ok(()), |marks| stored.check_marks(marks))?;
-        Ok((is_gone, marks.map(|marks| Answer::Proofs { found, marks })))
+        Ok(Finished::Gone(marks.map(|marks| Answer::Proofs { found, marks })))
     }
 
     /// Stores the step's mark, and deletes the proofs below it that are no longer evidence (A10).
@@ -221,7 +224,8 @@ impl<'a> Work<'a> {
         Ok(Answer::Proofs { found, marks })
     }
 
-    /// Deletes what the coordinator releases, and returns the proofs that are kept.
+    /// Deletes the proofs that the coordinator lets go, and returns those that are kept. `proven_below` is as for
+    /// [`Release::split`].
     async fn release(
         &self,
         branches: &[BranchId],
@@ -234,13 +238,10 @@ impl<'a> Work<'a> {
         }
         let mut chunks = branches.chunks(MAX_RELEASED);
         while let Some(asked) = chunks.next() {
+            let ids = self.tables.ids(asked);
             let release = match &unfinished {
                 Some(ids) => Release::of_unfinished(asked, |id| ids.contains(id)),
-                None => {
-                    self.coordinator
-                        .release(stored.low_water, &self.tables.ids(asked))
-                        .await?
-                }
+                None => self.coordinator.release(stored.low_water, &ids).await?,
             };
             let [deleted, rest] = release.split(asked, stored, proven_below);
             // Younger proofs most likely wait for the same thing, and each costs the coordinator a read.
@@ -283,13 +284,8 @@ impl<'a> Work<'a> {
                     overdue_proofs.insert(self.tables.overdue_proofs(connection, *since..now).await?);
                 if !older.is_empty() {
                     let (found, _) = self.tables.proofs(connection, older).await?;
-                    proofs.extend(
-                        older
-                            .iter()
-                            .zip(found)
-                            .filter(|(_, found)| *found)
-                            .map(|(one, _)| one.clone()),
-                    );
+                    let proven = older.iter().zip(found).filter(|(_, found)| *found);
+                    proofs.extend(proven.map(|(one, _)| one.clone()));
                 }
             }
             Ok::<_, Error>(Scan {
@@ -312,8 +308,7 @@ impl<'a> Work<'a> {
     }
 
     async fn close_other_logs(&self, connection: &mut Connection) -> Result<(), Error> {
-        let servers = (self.database, self.coordinator);
-        for (log, stored) in other_logs::report_again(connection, servers, self.tables).await? {
+        for (log, stored) in other_logs::report_again(connection, self.agent, self.tables).await? {
             let tables = Tables { log, ..self.tables };
             let close = async |connection: &mut Connection| tables.close(connection, stored).await;
             self.progress.guarded(connection, close).await?;
@@ -323,10 +318,8 @@ impl<'a> Work<'a> {
 
     pub(super) async fn judge(&self, branch: BranchId, fence: bool) -> Result<Answer, Error> {
         let (_turn, tag) = (self.calls.acquire().await, self.tables.tag);
-        self.coordinator
-            .judge(&XaId { branch, tag }, fence)
-            .await
-            .map(Answer::Verdict)
+        let verdict = self.coordinator.judge(&XaId { branch, tag }, fence).await?;
+        Ok(Answer::Verdict(verdict))
     }
 
     pub(super) async fn committed_branches(&self, xid: Xid) -> Result<Option<Vec<BranchId>>, Error> {
@@ -356,10 +349,8 @@ impl<'a> Work<'a> {
                     "the branch is still prepared, because another session holds it; end that session, and try again",
                 ));
             }
-            let (found, _) = self
-                .tables
-                .proofs(connection, std::slice::from_ref(&id.branch))
-                .await?;
+            let branches = std::slice::from_ref(&id.branch);
+            let (found, _) = self.tables.proofs(connection, branches).await?;
             Ok(match (decision, found == [true]) {
                 (Decision::Commit, false) => {
                     Err("the branch is not prepared and has no proof, so it was not committed now")

@@ -1,16 +1,14 @@
-//! Holds the SQL around a dump: what a backup notes about a database, and what makes a restored one a site's own.
+//! Holds the SQL around a dump: what a backup notes about a database, and what a restore checks in one.
 
 use std::time::Duration;
 
-use covenant_agent::xa::Tag;
-use covenant_rules::{Decision, Floor, Lineage};
+use covenant_rules::Lineage;
 use serde::{Deserialize, Serialize};
 
 use super::reader::REPLACED;
 use super::{Error, Reader};
 use crate::Database;
 use crate::connection::Connection;
-use crate::prepared::Prepared;
 
 /// A query for PostgreSQL, and the same for MySQL and MariaDB.
 type Both<'a> = [&'a str; 2];
@@ -301,12 +299,8 @@ impl Reader {
 
     /// The longest statement that MySQL or MariaDB takes, in bytes.
     pub async fn max_statement(&mut self) -> Result<Option<usize>, Error> {
-        Ok(self
-            .values([NO_ROWS, "SELECT @@max_allowed_packet"])
-            .await?
-            .concat()
-            .parse()
-            .ok())
+        let values = self.mysql_values(&["SELECT @@max_allowed_packet"]).await?;
+        Ok(values.concat().parse().ok())
     }
 
     /// Names a table, a view or a routine of the database, unless it is empty.
@@ -329,7 +323,7 @@ impl Reader {
         .await
     }
 
-    /// The identity that [`adopt`] will give the database with this seed.
+    /// The identity that an [`Adoption`](super::Adoption) will give the database with this seed.
     pub async fn identity_for(&mut self, seed: u128) -> Result<Lineage, Error> {
         let mysql = format!("SELECT LEFT(SHA2(CONCAT(BINARY '{seed:032x}', DATABASE()), 256), 32)");
         let found = self
@@ -374,89 +368,4 @@ pub async fn analyze(
     }
     reader.close().await;
     Ok(errors)
-}
-
-/// Parts a restored database from its original (N9), if it has the backup's stamp. It gets the identity of a random
-/// `seed`, and notes that it has every commit of the former log below this mark.
-///
-/// # Errors
-/// The database is unchanged after an error.
-pub async fn adopt(
-    name: &str,
-    database: &Database,
-    (stamp, seed): (i64, u128),
-    (former, mark): (Lineage, Floor),
-) -> Result<(), Error> {
-    part(name, database, (stamp, seed), (former, mark), "").await
-}
-
-/// As [`adopt`], for a database that was recovered to a point. It keeps the stamp, so that a restore which fails at
-/// another database can be repeated without a new recovery.
-///
-/// # Errors
-/// The database is unchanged after an error.
-pub async fn adopt_recovered(
-    name: &str,
-    database: &Database,
-    (stamp, seed): (i64, u128),
-    (former, mark): (Lineage, Floor),
-) -> Result<(), Error> {
-    // U4: the point may have caught a branch that changed nothing before its rollback. No agent will look at it again.
-    let roll_back = async {
-        let mut connection = database.connect().await?;
-        for one in connection.all_prepared().await? {
-            if let (Prepared::Branch(id), Connection::Postgres(_)) = (one, &connection)
-                && (id.branch.log, id.tag) == (former, Tag::of(name))
-            {
-                connection.finish(Decision::Abort, &id).await?;
-            }
-        }
-        connection.close().await;
-        Ok(())
-    };
-    (roll_back.await).map_err(|error| Error::Database(name.to_owned(), error))?;
-    let except = format!("AND bits <> {stamp}");
-    part(name, database, (stamp, seed), (former, mark), &except).await
-}
-
-/// `except` narrows the deletion of the rows beside the agent's own.
-async fn part(
-    name: &str,
-    database: &Database,
-    (stamp, seed): (i64, u128),
-    (former, mark): (Lineage, Floor),
-    except: &str,
-) -> Result<(), Error> {
-    let change = async |connection: &mut Connection| {
-        let (prefix, tag, log) = (connection.prefix(), Tag::of(name), format!("{:032x}", former.0));
-        if !super::reader::has_stamp(connection, stamp).await? {
-            return Err(crate::Error::Statement(
-                "it lacks the backup's stamp, so the dump was not loaded into it".into(),
-            ));
-        }
-        let identity = match connection {
-            Connection::Postgres(_) => "identity",
-            Connection::MySql(_) => "seed",
-        };
-        let Floor { counter, seq } = mark;
-        // Without their times, no other log is taken for a lost one (A23). The proofs would never be deleted (A10).
-        let statements = format!(
-            "UPDATE {prefix}identity SET {identity} = '{seed:032x}'; \
-             DELETE FROM {prefix}mark WHERE incarnation = 0 AND tag <> '{tag}' {except}; \
-             UPDATE {prefix}mark SET incarnation = 0; \
-             UPDATE {prefix}mark SET low_counter = {counter}, low_seq = {seq} \
-             WHERE tag = '{tag}' AND log = '{log}' AND (low_counter, low_seq) < ({counter}, {seq}); \
-             DELETE FROM {prefix}proof WHERE xa_id LIKE '%.{log}.{tag}.%'"
-        );
-        connection.execute(&statements).await
-    };
-    let adopt = async {
-        let mut connection = database.connect().await?;
-        connection.in_transaction(Duration::from_secs(60), change).await?;
-        connection.close().await;
-        Ok(())
-    };
-    adopt
-        .await
-        .map_err(|error| Error::Database(name.to_owned(), error))
 }

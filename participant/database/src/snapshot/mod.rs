@@ -1,8 +1,13 @@
-//! Reads several databases at one moment (protocol.md, section 18). It runs in the reader's process, not in the agent's.
+//! Reads several databases at one moment (protocol.md, section 18). It runs in the reader's process, not in the
+//! agent's.
 //!
-//! Nothing that was opened during a hold is returned unless the coordinator has confirmed that the hold lasted.
+//! The coordinator pauses commits for a moment, which is a *hold*. Each agent then writes a random *stamp*, and a
+//! snapshot that has the stamp is of the right database and time. Nothing that was opened during a hold is returned
+//! unless the coordinator has confirmed that the hold lasted.
 
+mod adoption;
 mod copies;
+mod deprecated;
 mod points;
 mod query;
 mod reader;
@@ -15,7 +20,10 @@ use covenant_proto::v1::{HoldCommitsRequest, Stamp};
 use futures_util::future::join_all;
 
 pub use crate::need::Need;
-pub use copies::{Contents, Server, adopt, adopt_recovered, analyze, signature};
+pub use adoption::Adoption;
+pub use copies::{Contents, Server, analyze, signature};
+#[expect(deprecated, reason = "the released names stay public")]
+pub use deprecated::{adopt, adopt_recovered};
 pub use points::{Marker, Point, Recovered};
 pub use query::{MAX_RESULT_BYTES, Rows};
 pub use reader::Reader;

@@ -1,4 +1,4 @@
-//! Marks a point to which a database can be recovered with its own tools, and finds whether it was (N10, N11).
+//! Records a point to which a database can be recovered with its own tools, and finds whether it was (N10, N11).
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ pub enum Recovered {
     Used,
 }
 
-/// The connection that marks a point in one database.
+/// The connection that records a point in one database.
 pub struct Marker {
     name: String,
     connection: Connection,
@@ -151,7 +151,7 @@ impl Marker {
         }))
     }
 
-    /// Marks the point's end. Call it when all databases have their points, because several may share a server.
+    /// Records the point's end. Call it when all databases have their points, because several may share a server.
     ///
     /// # Errors
     /// If a statement fails.

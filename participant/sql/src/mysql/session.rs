@@ -54,7 +54,7 @@ impl Pool for mysql_async::Pool {
                 is_open: true,
                 is_limited: false,
                 is_announced: false,
-                has_fences: None,
+                has_gap_rows: None,
                 home: None,
                 statements: Statements::default(),
             };
@@ -91,11 +91,12 @@ pub(super) struct MySqlSession {
     is_open: bool,
     /// Whether the session's own timeouts are saved, and must be restored.
     is_limited: bool,
+    /// Whether it has a row in `covenant_session`, which tells the agent whose branch this connection has.
     is_announced: bool,
     /// Whether the row in `covenant_session` may be younger than a savepoint.
     is_late: bool,
-    /// Whether [`Self::fences`] were inserted, once that was tried.
-    has_fences: Option<bool>,
+    /// Whether [`Self::gap_rows`] were inserted, once that was tried.
+    has_gap_rows: Option<bool>,
     /// The database with the agent's tables, once that is known not to be the selected one.
     home: Option<String>,
     statements: Statements,
@@ -108,11 +109,11 @@ impl MySqlSession {
             .expect("a session has its connection until it is dropped")
     }
 
-    /// Comes before each text of the application.
+    /// Prepares for a text of the application, or refuses it.
     pub(super) async fn before(&mut self, sql: &str, text: &Text<'_>) -> Result<(), Error> {
         self.statements.add(sql, text);
         if !text.sets.is_empty() {
-            self.fence().await?;
+            self.insert_gap_rows().await?;
         }
         // A called service prepares while its caller goes on, and MariaDB then frees the shared locks.
         if self.plan.is_root || !text.shares_lock {
@@ -129,12 +130,13 @@ impl MySqlSession {
         Ok(())
     }
 
-    /// Comes before a savepoint. A branch that has no such table, or may not write, goes on without.
-    async fn fence(&mut self) -> Result<(), Error> {
-        if self.is_announced || self.has_fences.is_some() || self.plan.id.branch.log == Stamp::NO_LOG {
+    /// Inserts [`Self::gap_rows`] before the first savepoint. A branch that has no such table, or may not write, goes
+    /// on without.
+    async fn insert_gap_rows(&mut self) -> Result<(), Error> {
+        if self.is_announced || self.has_gap_rows.is_some() || self.plan.id.branch.log == Stamp::NO_LOG {
             return Ok(());
         }
-        let [below, above] = self.fences();
+        let [below, above] = self.gap_rows();
         let insert = |session: &mut Self| {
             format!(
                 "INSERT INTO {} SELECT CONNECTION_ID(), x FROM (SELECT '{below}' AS x UNION SELECT '{above}') AS f \
@@ -142,7 +144,7 @@ impl MySqlSession {
                 session.table("session")
             )
         };
-        self.has_fences = Some(match self.at_home(insert, &mut false).await {
+        self.has_gap_rows = Some(match self.at_home(insert, &mut false).await {
             Ok(()) => self.conn().affected_rows() > 0,
             Err(error) if code(&error).is_some() && !is_conflict(&error) => false,
             Err(error) => return Err(failure(&self.plan.database, error)),
@@ -152,27 +154,22 @@ impl MySqlSession {
 
     /// In MySQL, the rollback of an insert to a savepoint locks the gap that it leaves. In `covenant_session` that would keep other
     /// branches from announcing themselves. These two rows, which the agent ignores, enclose the gap.
-    fn fences(&self) -> [String; 2] {
+    fn gap_rows(&self) -> [String; 2] {
         let id = self.plan.id.to_string();
         [format!("{}!", &id[..id.len() - 1]), format!("{id}~")]
     }
 
     /// Statements that delete the branch's rows, if it has any. The deletion of a missing row, or of a list, would lock a gap.
     fn delete_rows(&self) -> String {
-        let fences = self
-            .fences()
-            .into_iter()
-            .filter(|_| self.has_fences == Some(true));
+        let gap_rows = (self.has_gap_rows == Some(true)).then(|| self.gap_rows());
         let table = self.table("session");
         let delete = |id| {
             format!(
                 "DELETE {table} FROM {table} FORCE INDEX (PRIMARY) WHERE connection_id = {OWN_ID} AND xa_id = '{id}'; "
             )
         };
-        fences
-            .chain(self.is_announced.then(|| self.plan.id.to_string()))
-            .map(delete)
-            .collect()
+        let own = self.is_announced.then(|| self.plan.id.to_string());
+        gap_rows.into_iter().flatten().chain(own).map(delete).collect()
     }
 
     fn table(&self, name: &str) -> String {
@@ -252,7 +249,8 @@ impl MySqlSession {
         )
     }
 
-    /// An expression with this text in the agent's database. In any other it is NULL, which no column accepts.
+    /// An SQL expression that gives this text in the agent's database, and NULL in any other. No column accepts that,
+    /// so a key or a proof is never written into the wrong database.
     fn if_matches(&self, text: &str) -> String {
         let database = match &self.home {
             Some(home) => format!(
@@ -422,7 +420,7 @@ impl Session for MySqlSession {
 
     fn control<'a>(&'a mut self, sql: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            self.fence().await?;
+            self.insert_gap_rows().await?;
             let result = self.conn().query_drop(sql).await;
             result.map_err(|error| failure(&self.plan.database, error))
         })

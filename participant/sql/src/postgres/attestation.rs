@@ -1,4 +1,5 @@
-//! Reads what the agent's look would find, in the round trip that prepares a branch (A26).
+//! Reads what the agent would query before its vote, in the round trip that prepares a branch (A26). The agent can then
+//! vote on a digest of that, the *attestation*.
 
 use covenant_agent::attestation::Attestation;
 use tokio_postgres::Error;
@@ -22,7 +23,8 @@ const MARKS: &str = "SELECT concat_ws(' ', incarnation, bits, log_position, low_
 /// Sends `before` and then `prepare`. The branch is prepared unless one of these fails.
 pub(super) async fn prepare(
     sender: Sender<'_>,
-    (plan, asker): (&Plan, Asker),
+    plan: &Plan,
+    asker: Asker,
     mut before: Vec<Own>,
     prepare: Own,
 ) -> Result<Vote, Error> {

@@ -86,13 +86,16 @@ pub(super) struct PostgresSession {
     /// Whether the connection may be in a transaction.
     is_open: bool,
     limited: Limited,
+    /// Whether a statement is known to have changed a row. If not, the database is asked before the commit.
     has_written: bool,
+    /// Whether a query has run, so that the application can no longer choose the isolation level.
     has_snapshot: bool,
     /// Whether the application has used `prepare_cached` in this branch. The library's prepared statements then need nothing
     /// of a pooler, or of the pool's recycling, that the application's do not need too.
     prepares: bool,
     /// The last statement from `prepare_cached` that returns the rows which it changes.
     last_writer: Option<Statement>,
+    /// See [`Session::ticket`].
     ticket: Option<String>,
 }
 
@@ -100,6 +103,7 @@ pub(super) struct PostgresSession {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Limited {
     No,
+    /// They were set before any savepoint, so no rollback undoes them.
     FromItsBegin,
     /// A rollback to a savepoint may undo them.
     Later,
@@ -222,6 +226,7 @@ impl PostgresSession {
         Sender { client, prepares }
     }
 
+    /// Whether a row that this statement returns or counts shows that it has written.
     fn writes(&self, source: Source<'_>, text: &Text<'_>) -> bool {
         // Only the clones of a statement share its columns.
         let is_last = matches!((source, &self.last_writer),
@@ -311,6 +316,7 @@ impl PostgresSession {
         Ok(self.ran(result, |_| false)?.1)
     }
 
+    /// Explains a statement's error, or notes whether its result shows a write.
     fn ran<T>(
         &mut self,
         result: Result<T, tokio_postgres::Error>,
@@ -321,6 +327,7 @@ impl PostgresSession {
         Ok(value)
     }
 
+    /// Rolls back. If that fails, the connection is closed when the session is dropped.
     async fn leave(&mut self) {
         self.is_open = self.is_open && self.send("ROLLBACK").await.is_err();
     }

@@ -35,6 +35,8 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
+    /// Returns the transaction's branch in this database, and opens it if it is new. A second one makes the transaction
+    /// global.
     pub(super) async fn open(shared: &Arc<Shared>, scope: &Arc<Scope>, name: &str) -> Result<Self, Error> {
         let (database, pool) = shared.settings.local(name)?;
         let branch = shared.change(|state| {
@@ -147,6 +149,7 @@ impl Handle {
 pub(crate) struct Turn<'a> {
     handle: &'a Handle,
     session: Option<Box<dyn Session>>,
+    /// The lock on the branch's place for its session. The place is empty until the statement has its answer.
     slot: MutexGuard<'a, Option<Box<dyn Session>>>,
     /// The statement was cancelled, and the coordinator has not yet said whether that was to break a deadlock.
     is_explaining: bool,
@@ -176,6 +179,8 @@ impl Turn<'_> {
             .expect("the kind was checked when the branch was opened")
     }
 
+    /// Ends the statement: gives the session back if it has answered, records a failure, and returns what the
+    /// application sees.
     pub(crate) async fn end<T>(
         mut self,
         text: &Text<'_>,

@@ -1,4 +1,7 @@
 //! Carries a transaction to another service and its work back, whatever the transport.
+//!
+//! The request has a *context*, which names the transaction. The service prepares its branches, and its response has a
+//! *receipt* that lists them. They commit only if the caller accepts that receipt.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -66,9 +69,10 @@ pub struct Call {
     scope: Arc<Scope>,
     target: String,
     stamp: Stamp,
+    /// A random name of this call. Only a receipt with that name is accepted.
     child: String,
     context: String,
-    /// A receipt that has arrived, and is not part of the transaction.
+    /// A receipt that has arrived and is not accepted yet. If the call is dropped, its branches are rolled back.
     receipt: Option<Receipt>,
     is_accepted: bool,
 }
@@ -107,6 +111,7 @@ impl Call {
         self.receipt = receipt.and_then(|text| read_receipt(text, &self.child));
     }
 
+    /// Adds the received receipt's work to the transaction.
     pub(crate) fn complete(mut self) -> Result<(), Error> {
         self.shared.change_in(&self.scope, |state| {
             let message = "a called service answered with success, but without a valid receipt for this call; give it the server layer, and let every proxy pass the headers covenant-context and covenant-receipt";

@@ -60,6 +60,7 @@ impl Committed {
 
 type Reply = oneshot::Sender<Result<Committed, Error>>;
 
+/// Commits in a task of its own, so that a caller who drops this future cannot stop it half way.
 pub(super) async fn commit(shared: &Arc<Shared>) -> Result<Committed, Error> {
     let ending = Ending::take(shared).await?;
     let (reply, replied) = oneshot::channel();
@@ -71,6 +72,7 @@ pub(super) async fn commit(shared: &Arc<Shared>) -> Result<Committed, Error> {
     replied.await.unwrap_or_else(stopped)
 }
 
+/// Commits by the cheapest way that is atomic. It sends no Execute if `reply` is closed by then.
 async fn finish(mut ending: Ending, reply: &Reply) -> Result<Committed, Error> {
     let shared = ending.shared.clone();
     let (id, settings) = (shared.id.as_str(), &shared.settings);
@@ -143,6 +145,7 @@ async fn finish(mut ending: Ending, reply: &Reply) -> Result<Committed, Error> {
     })
 }
 
+/// Commits the only branch that has written, in one phase. If the answer is lost, it asks the database what happened.
 async fn commit_alone(shared: &Shared, session: Box<dyn Session>) -> Result<(), Error> {
     let (database, ticket) = (session.plan().database.clone(), session.ticket());
     let error = match timeout(shared.settings.commit_timeout, session.commit()).await {
@@ -224,7 +227,7 @@ async fn request(ending: &mut Ending) -> Result<Option<covenant_client::Transact
     }))
 }
 
-/// Returns [`Error::Aborted`] only if the branches may be rolled back.
+/// Asks the coordinator to commit. It returns [`Error::Aborted`] only if no commit can name the branches any more.
 async fn execute(ending: &mut Ending, request: &covenant_client::Transaction) -> Result<Committed, Error> {
     let (shared, settings) = (&ending.shared, &ending.shared.settings);
     let client = &settings.directory.client;
@@ -253,7 +256,8 @@ async fn execute(ending: &mut Ending, request: &covenant_client::Transaction) ->
     result
 }
 
-/// The key of the transaction was found used, so it has committed. The coordinator may know more by now.
+/// The result of a commit whose answer was lost, once a later run has found its key used: it has committed. The
+/// coordinator is asked only where it is not visible yet, and whether a branch was decided manually.
 pub(super) async fn confirm(shared: &Shared) -> Result<Committed, Error> {
     let (id, mut sent) = (shared.id.as_str(), shared.state().sent.clone());
     if !sent.is_empty()
@@ -275,8 +279,8 @@ pub(super) async fn confirm(shared: &Shared) -> Result<Committed, Error> {
     Ok(Committed::new(id, sent))
 }
 
-/// A later run has claimed the key of the transaction, whose outcome was unknown. Returns the error that still holds,
-/// unless nothing was sent or its own log has aborted it.
+/// For a commit whose answer was lost, once a later run has found its key free. That usually means that it aborted, but
+/// the database may also have lost it. So this gives UNKNOWN, unless nothing was sent or the coordinator says ABORTED.
 pub(super) async fn remaining_doubt(shared: &Shared) -> Option<Error> {
     let (id, client) = (shared.id.as_str(), &shared.settings.directory.client);
     let stamp = shared.stamp.get().filter(|_| !shared.state().sent.is_empty())?;

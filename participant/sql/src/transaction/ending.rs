@@ -23,17 +23,18 @@ use crate::work::Work;
 /// The parts of a transaction that has ended for the application.
 pub(super) struct Ending {
     pub(super) shared: Arc<Shared>,
+    /// The branches that are still open, and have not been asked to prepare.
     pub(super) sessions: Vec<Box<dyn Session>>,
     /// The branches that only read. They end after the decision.
     readers: Vec<Box<dyn Session>>,
-    /// This service's own prepared branches. They are in `work` too.
+    /// This service's own branches that are prepared, or may be. They are in `work` too.
     prepared: Vec<(Arc<str>, XaId)>,
     pub(super) attestations: Vec<(Arc<str>, Attestation)>,
     pub(super) work: Work,
     pub(super) node: Node,
     pub(super) trace: Option<TraceContext>,
     pub(super) has_called: bool,
-    /// Whether the coordinator may have run Execute.
+    /// Whether the coordinator has answered Execute with an outcome. If not, an abort must tell it that none will come.
     pub(super) is_executed: bool,
     pub(super) test_key: Option<HeldKey>,
 }
@@ -85,6 +86,7 @@ impl Ending {
         Err(shared.partial_effect().unwrap_or(error))
     }
 
+    /// Takes the sessions and the work, unless the transaction has failed or something of it is still running.
     fn try_take(shared: &Arc<Shared>, state: &mut State) -> Result<Self, Error> {
         match state.phase {
             Phase::Open => {}
@@ -135,7 +137,8 @@ impl Ending {
         })
     }
 
-    /// An event or an operation may have made the transaction global after its last statement.
+    /// Gives every session the plan of a global transaction. An event or an operation may have made it one after its
+    /// last statement.
     async fn replan(&mut self) -> Result<(), Error> {
         for session in self
             .sessions
@@ -148,7 +151,8 @@ impl Ending {
         Ok(())
     }
 
-    /// Takes the branch that can commit alone, because any others have only read.
+    /// Takes the branch that can commit in one phase, because all others have only read. `None` if two phases are
+    /// needed.
     pub(super) async fn take_only_writer(&mut self) -> Result<Option<Box<dyn Session>>, Error> {
         let writers =
             |all: &[Box<dyn Session>]| Vec::from_iter((0..all.len()).filter(|at| all[*at].will_prepare()));

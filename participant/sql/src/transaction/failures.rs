@@ -13,11 +13,12 @@ pub(super) struct Failures {
     pub(super) blocking: Option<Error>,
     /// The first error that fails only a global transaction.
     caught: Option<Error>,
-    /// The savepoints that were set after that error, in lower case.
+    /// The savepoints that were set after `caught`, in lower case. A rollback to one of them does not undo that error.
     younger: Vec<String>,
 }
 
 impl Failures {
+    /// Notes a failed statement, unless an earlier one has done the same harm.
     pub(super) fn add(&mut self, error: &Error, harm: Harm) {
         let first = match harm {
             Harm::Harmless => return,
@@ -48,7 +49,7 @@ impl Failures {
         self.blocking.as_ref().or(caught).cloned()
     }
 
-    /// The error for whatever follows it.
+    /// Fails if [`Failures::first`] has an error. The failure of a statement is then described as one that was ignored.
     pub(super) fn check(&self, is_global: bool) -> Result<(), Error> {
         match self.first(is_global) {
             None => Ok(()),

@@ -51,11 +51,11 @@ impl Shared {
         Ok(())
     }
 
-    /// Starts to announce the branches that were opened before the transaction became global.
+    /// Starts to tell the agents about the branches that were opened before the transaction became global. It does so
+    /// once.
     ///
-    /// That waits for a statement which is running, and so does the use of another database. Otherwise the statement could
-    /// be part of a deadlock across databases without its agent knowing whose it is. That use does not wait for
-    /// the answers, so they share a round trip.
+    /// That waits for any running statement, which could otherwise be part of a deadlock without its agent knowing
+    /// whose it is. Statements in another database wait until the announcements are sent, but not for their answers.
     pub(super) fn announce(self: &Arc<Self>, state: &mut State) {
         if !self.has_coordinator()
             || std::mem::replace(&mut state.is_announced, true)
@@ -129,7 +129,8 @@ impl Shared {
         })
     }
 
-    /// The stamp of a global transaction, from the answer about any database if it has used none.
+    /// The transaction's [`Stamp`]. If it has none yet, the coordinator's log and clock are taken from any database's
+    /// answer.
     pub(super) async fn stamped(&self) -> Result<&Stamp, Error> {
         if !self.has_coordinator() {
             return Ok(self
@@ -142,6 +143,8 @@ impl Shared {
         }
     }
 
+    /// The transaction's [`Stamp`], which is made from this answer if there is none. It fails if the two name different
+    /// logs.
     pub(super) fn stamp_with(&self, answer: &Answer) -> Result<&Stamp, Error> {
         let stamp = self
             .stamp
@@ -159,7 +162,7 @@ impl Shared {
         Ok(stamp)
     }
 
-    /// `created` is not the time of the begin, which may be older than the log. The log would then refuse the id (R4).
+    /// `created` is the time now, and not that of the begin. A log refuses an id that is older than itself (R4).
     fn new_stamp(&self, log: Lineage, created: u64) -> Stamp {
         let now = Instant::now();
         let left = self.start(now).global.saturating_duration_since(now);

@@ -1,4 +1,5 @@
-//! Keeps the work of a transaction and of its open children apart, so that an abort can forget exactly its own.
+//! Keeps the work of a transaction and of its open *children*, its nested transactions, apart. So an abort can forget
+//! exactly its own.
 
 use std::mem::take;
 use std::sync::atomic::AtomicUsize;
@@ -24,6 +25,7 @@ pub(super) struct Scope {
     pub(super) end: OnceLock<End>,
     /// How many of its statements are running, or waiting for their turn.
     pub(super) statements: AtomicUsize,
+    /// How many of its calls to other services are neither accepted nor dropped. It cannot commit before this is 0.
     pub(super) open_calls: AtomicUsize,
 }
 

@@ -39,17 +39,20 @@ pub(super) enum Phase {
     Taken,
 }
 
-/// Both count from the transaction's first use, because an XA id that is chosen then has the global one in it.
+/// The deadline while the transaction has one database, and once it is global. Both count from its first use, because
+/// an XA id that is chosen then has the global one in it.
 pub(super) struct Deadlines {
     pub(super) single: Option<Instant>,
     pub(super) global: Instant,
 }
 
+/// One transaction, as all its handles share it.
 pub(super) struct Shared {
     pub(super) settings: Arc<Settings>,
     pub(super) id: TransactionId,
     /// Set by the first use of a database or a service.
     pub(super) deadlines: OnceLock<Deadlines>,
+    /// Whether it has a second database, a call, an operation or an event. It never becomes false again.
     pub(super) is_global: AtomicBool,
     pub(super) ender: Ender,
     /// False in a called service.
@@ -71,22 +74,23 @@ pub(super) struct State {
     pub(super) children_ending: usize,
     /// Whether the task that announces the older branches of a global transaction was started.
     pub(super) is_announced: bool,
-    /// Completes when that task has, and those of all ending children.
+    /// Completes when that task has ended, and so have the tasks that end children's savepoints.
     settled: Option<future::Shared<BoxFuture<'static, ()>>>,
     /// The same, except that it does not wait for the answers to those announcements.
     pub(super) cleared: Option<future::Shared<BoxFuture<'static, ()>>>,
-    /// A conflict that the transaction has outlived, until it goes on. If the block fails instead, this is why.
+    /// A conflict that a rollback has undone, until the next statement or child. If the application's block fails
+    /// before that, it counts as failed by this conflict, and runs again.
     pub(super) undone_conflict: Option<Error>,
     pub(super) trace: Option<TraceContext>,
-    /// The first failure that no savepoint can undo.
+    /// Why the transaction can never commit: a failure that no savepoint can undo.
     pub(super) doom: Option<Error>,
     /// Whether another service may have branches of this transaction.
     pub(super) has_called: bool,
     /// Whether a call has failed or a statement was cancelled, as happens to the victim of a deadlock.
     pub(super) may_be_victim: bool,
-    /// The participants that Execute named.
+    /// The participants that Execute named, if its outcome is unknown. It is empty otherwise.
     pub(super) sent: Vec<String>,
-    /// The database in which the key was claimed, and the key.
+    /// The database in which the business key was claimed, and the key, until a commit takes them.
     pub(super) key: Option<(String, String)>,
     /// The transaction's key in test mode.
     pub(super) test_key: Option<HeldKey>,
@@ -165,6 +169,7 @@ pub(super) fn still_open(what: &str) -> Error {
     ))
 }
 
+/// The error to report among several: a partial effect before a deadlock, that before a conflict, and then the first.
 pub(super) fn weightiest(errors: impl Iterator<Item = Error>) -> Option<Error> {
     errors.min_by_key(|error| match error {
         Error::NotAtomic { .. } => 0,
@@ -188,6 +193,7 @@ impl Shared {
         }
     }
 
+    /// The part of a called service in its caller's transaction.
     pub(super) fn child(settings: &Arc<Settings>, stamp: Stamp, deadline: Instant) -> Self {
         Self {
             settings: settings.clone(),
@@ -224,7 +230,7 @@ impl Shared {
         doom.filter(|error| matches!(error, Error::NotAtomic { .. }))
     }
 
-    /// The error for whatever follows a failed statement in this branch.
+    /// Fails if a statement has failed in this branch, and no rollback to a savepoint has undone that.
     pub(super) fn check(&self, branch: &Branch) -> Result<(), Error> {
         branch.failures().check(self.is_global())
     }
@@ -301,7 +307,8 @@ impl Shared {
         }
     }
 
-    /// Enough for a statement, which also waits for the lock of its own session.
+    /// Waits as [`Shared::settle`] does, except for the answers to announcements. That is enough before a statement,
+    /// which also waits for the lock of its own session.
     pub(super) async fn clear_way(&self) {
         let cleared = self.state().cleared.clone();
         if let Some(cleared) = cleared {
@@ -342,19 +349,18 @@ impl Shared {
                 Error::Statement {
                     database, message, ..
                 },
-            ) => Error::Conflict {
-                database,
-                message: format!(
-                    "{message}, perhaps to break a deadlock, and the coordinator did not answer"
-                ),
-            },
+            ) => {
+                let message = message + ", perhaps to break a deadlock, and the coordinator did not answer";
+                Error::Conflict { database, message }
+            }
             (_, error) => return error,
         };
         self.fail(failure.clone());
         failure
     }
 
-    /// Tells the coordinator that a root ends without Execute, if a called service may have prepared a branch of it.
+    /// Tells the coordinator that a root ends without Execute, so that the branches of its called services are rolled
+    /// back before their deadline.
     pub(super) async fn abandon(&self) {
         if self.is_root && self.has_coordinator() && self.state().has_called {
             self.settings.directory.abandon(self.id.as_str()).await;

@@ -10,7 +10,8 @@ use crate::postgres::{attestation, limits};
 use crate::session::Vote;
 
 impl PostgresSession {
-    /// Returns the vote if the branch is prepared. One that is not may still be open.
+    /// Inserts the proof and prepares, if the branch has written or `always` is set. `None` if it has only read; it may
+    /// then still be open.
     pub(super) async fn try_prepare(&mut self, always: bool) -> Result<Option<Vote>, tokio_postgres::Error> {
         let (gid, mut all) = (self.plan.id.for_postgres(), self.opening());
         let mut needs_proof = always || self.has_written;
@@ -31,7 +32,7 @@ impl PostgresSession {
         // After a failed proof, this only rolls back.
         let prepare = Own::Command(format!("PREPARE TRANSACTION '{gid}'").into());
         let vote = match self.plan.asker {
-            Some(asker) => attestation::prepare(self.own(), (&self.plan, asker), all, prepare).await?,
+            Some(asker) => attestation::prepare(self.own(), &self.plan, asker, all, prepare).await?,
             None => {
                 all.push(prepare);
                 self.own().send(&all).await.map(|_| Vote::Prepared(None))?
@@ -49,7 +50,8 @@ impl PostgresSession {
         Ok(())
     }
 
-    /// The claim comes before the application's statements, so only the cache shows whether those are prepared.
+    /// As `Session::claim`. It comes before the application's statements, so only the cache shows whether those are
+    /// prepared.
     pub(super) async fn try_claim(
         &mut self,
         key: &str,
@@ -85,7 +87,8 @@ impl PostgresSession {
         Ok(earlier.map(str::to_owned))
     }
 
-    /// A called service never learns the outcome. Only PREPARE TRANSACTION tells whether the rollback loses a notification.
+    /// Ends a called service's branch that has only read, because such a service never learns the outcome. PREPARE
+    /// TRANSACTION fails after a NOTIFY, which is the only way to learn that the rollback would lose one.
     async fn end_reader(&mut self, gid: &str, is_standby: bool) -> Result<(), tokio_postgres::Error> {
         if is_standby {
             self.send("ROLLBACK").await?;

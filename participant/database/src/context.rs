@@ -1,0 +1,17 @@
+//! Holds what all tasks of one agent share, for as long as it runs.
+
+use covenant_agent::xa::Tag;
+
+use crate::Database;
+use crate::activity::Activity;
+use crate::coordinator::Coordinator;
+use crate::neighbours::Neighbours;
+
+pub(crate) struct Context {
+    pub(crate) database: Database,
+    pub(crate) coordinator: Coordinator,
+    /// The short form of the agent's name, which its branches' ids and its rows have.
+    pub(crate) tag: Tag,
+    pub(crate) neighbours: Neighbours,
+    pub(crate) activity: Activity,
+}
