@@ -5,17 +5,17 @@
 //! | module | what it keeps |
 //! |---|---|
 //! | `transactions` | callers, participants' sessions, their queues, and the archive of outcomes |
-//! | `databases` | the agents' reports, lock waits, and claimed keys |
+//! | `databases` | the agents' reports, lock waits, claimed keys, and what a cold start still waits for |
 //! | `sagas` | the saga machine, stored definitions, and the services that run actions and HTTP steps |
 //! | `feed` | events, their consumers' positions and dead letters, and the list of lost commits |
 //! | `operators` | counters, spans and etags |
-//! | `storage` | the journal that all subjects share: its appends, its replay, and its crash points |
+//! | `storage` | the journal that all subjects share: its appends, its checkpoints, its replay, and its crash points |
 //!
 //! These modules are above the subjects. `driver` and `grpc` are divided by the same subjects.
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `driver` | runs the loop, and does the work that needs the machine or several subjects |
+//! | `driver` | runs the loop, and does the work that steps a machine, and so can affect every subject |
 //! | `monitoring` | reads the loop's state for the metrics and the status |
 //! | `grpc` | validates each call, hands it to the loop, and builds the wire form of the answer |
 //! | `lifecycle` | starts the process, stands by in a cluster, runs the loop, and stops |

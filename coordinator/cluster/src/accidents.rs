@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use crate::log::{Mark, Owner, REWRITING, State, Unchecked};
+use covenant_proto::sentences::ACCEPT_LOG;
+
+use crate::log::{Closure, Cursor, Owner, REWRITING, State, Unchecked};
 use crate::replica::{each_batch, place};
 use crate::store::Change;
 use crate::witness::Accident;
@@ -46,7 +48,7 @@ impl Member {
                 "the replica of {best} has more of the log; give that address as --endpoint"
             ));
         }
-        let is_rewriting = state.closed.as_deref() == Some(REWRITING);
+        let is_rewriting = state.closure() == Some(Closure::Rewriting);
         let refusal = match self.replica.offset() {
             None if is_rewriting => Some(
                 "writing the log again was interrupted, and only a coordinator that has its directory can finish that; \
@@ -111,7 +113,7 @@ impl Member {
             }
         };
         Err(Error::Moved(format!(
-            "the log's database {what}. If no other copy of it is in use, run `covenant log accept --endpoint {} \
+            "the log's database {what}. If no other copy of it is in use, run `{ACCEPT_LOG} --endpoint {} \
              --reason WHY`",
             self.address
         )))
@@ -136,15 +138,15 @@ impl Member {
     /// H14: once an operator has said so, replaces a log that has gone back by this member's replica.
     pub(crate) fn rewrite_if_accepted(&self, seen: &State) -> Result<(), Error> {
         let audit = lock(&self.witness).acceptance(seen);
-        let (Some(audit), Some(own)) = (audit, self.replica.mark()) else {
+        let (Some(audit), Some(own)) = (audit, self.replica.cursor()) else {
             let best = self.longer_replica().unwrap_or_else(|| self.address.clone());
             return Err(Error::WentBack(format!(
-                "{}. Start every coordinator that still has its directory, and run `covenant log accept --endpoint {best} \
+                "{}. Start every coordinator that still has its directory, and run `{ACCEPT_LOG} --endpoint {best} \
                  --reason WHY`",
                 seen.closed.as_deref().unwrap_or_default()
             )));
         };
-        let beginning = Mark {
+        let beginning = Cursor {
             offset: own.offset.max(seen.end()) + REWRITE_GAP,
             digest: crate::random()?,
             ..own
@@ -153,9 +155,9 @@ impl Member {
             || Error::WentBack("writing the log again was interrupted; repeat the command".to_owned());
         self.wait(self.log.begin_rewrite(seen, beginning))?;
         tracing::info!("writing the log again from this coordinator's replica");
-        let end = each_batch(&self.replica, beginning, |marks, batch| {
-            let state = self.wait(self.log.append_copy(REWRITING, marks, batch.into()))?;
-            (state.head == Some(marks[1]))
+        let end = each_batch(&self.replica, beginning, |cursors, batch| {
+            let state = self.wait(self.log.append_copy(REWRITING, cursors, batch.into()))?;
+            (state.head == Some(cursors[1]))
                 .then_some(())
                 .ok_or_else(interrupted)
         })?;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use covenant_journal::{ImageError, Journal, Options, open_store, set_role};
 
-use crate::log::{Log, Mark, REWRITING, State, UNFINISHED, WENT_BACK};
+use crate::log::{Closure, Cursor, Log, State, UNFINISHED, WENT_BACK, moved_to};
 use crate::replica::{Position, audit_once, decode, each_batch, place};
 use crate::store::Change;
 use crate::{Error, REPLICA_ROLE, Replica, Settings, fold};
@@ -56,8 +56,7 @@ impl Copier {
     /// # Errors
     /// [`Error::OtherLog`] if the target has another log, and whatever else would keep it from taking this one.
     pub fn has_left_for(&self, target: &Self, directory: &Path) -> Result<bool, Error> {
-        let (closed, start) = (self.wait(self.log.state())?.closed, moved_to(directory));
-        let is_closed = closed.is_some_and(|why| why.starts_with(&start));
+        let is_closed = self.wait(self.log.state())?.has_moved_to(directory);
         let role = covenant_journal::owner(directory).ok().flatten();
         self.wait(target.log.check_settings())?;
         let Some(head) = self.wait(target.log.state())?.head else {
@@ -69,7 +68,7 @@ impl Copier {
         let role = role
             .filter(|_| is_closed)
             .ok_or_else(|| target.has_log_already())?;
-        let own = Replica::on(open_store(directory, &Options::new(&role))?)?.mark();
+        let own = Replica::on(open_store(directory, &Options::new(&role))?)?.cursor();
         let is_moving_in = own.is_some_and(|own| own.log == head.log);
         is_moving_in
             .then_some(true)
@@ -98,28 +97,28 @@ impl Copier {
             // The claim of an earlier move must not reach other replicas that are copied from this directory.
             let _ = std::fs::remove_file(directory.join(CLAIM_FILE));
             // Store the log's id first, so that a repeated command recognises the log. A plain coordinator ignores it.
-            let beginning = Mark::beginning(crate::random()?);
+            let beginning = Cursor::beginning(crate::random()?);
             place(&replica, beginning)?;
             state = self.wait(self.log.begin_copy(beginning))?;
         }
         let ours = replica
-            .mark()
-            .filter(|mark| state.head.is_some_and(|head| head.log == mark.log));
-        let mark = match (ours, state.closed.as_deref()) {
-            (Some(mark), Some(UNFINISHED)) => mark,
+            .cursor()
+            .filter(|cursor| state.head.is_some_and(|head| head.log == cursor.log));
+        let cursor = match (ours, state.closure()) {
+            (Some(cursor), Some(Closure::Unfinished)) => cursor,
             (Some(_), None) if !is_plain => return Ok(state.start == 0 || self.settings.is_postgres()),
             _ if is_plain => return Err(self.has_log_already()),
             _ => return Err(self.not_continued()),
         };
         set_role(directory, REPLICA_ROLE)?;
         // Audit only before the first batch: later the values must not change, so a rerun makes the same batches.
-        if state.end() == 0 && mark.offset == 0 {
-            let id = format!("(copy {:016x})", mark.log);
+        if state.end() == 0 && cursor.offset == 0 {
+            let id = format!("(copy {:016x})", cursor.log);
             audit_once(&*replica.image, id.as_bytes(), &audit(&id))?;
         }
-        let beginning = Mark::beginning(mark.log);
+        let beginning = Cursor::beginning(cursor.log);
         let end = each_batch(&replica, beginning, |_, _| Ok(()))?;
-        if mark != beginning && mark != end {
+        if cursor != beginning && cursor != end {
             // The replica has been served since the move, so the store was restored from an old copy.
             return Err(self.not_continued());
         }
@@ -136,9 +135,9 @@ impl Copier {
     fn upload(
         &self,
         replica: &Replica,
-        beginning: Mark,
+        beginning: Cursor,
         mut progress: impl FnMut(u64),
-    ) -> Result<Mark, Error> {
+    ) -> Result<Cursor, Error> {
         each_batch(replica, beginning, |[from, to], batch| {
             self.wait(self.log.append_copy(UNFINISHED, [from, to], batch.into()))?;
             let stored = self.wait(self.log.read(Some(from.offset)))?.batches;
@@ -159,7 +158,7 @@ impl Copier {
         let state = self.wait(self.log.read(None))?;
         let head = state
             .head
-            .filter(|_| !matches!(state.closed.as_deref(), Some(UNFINISHED | REWRITING)));
+            .filter(|_| !matches!(state.closure(), Some(Closure::Unfinished | Closure::Rewriting)));
         let head = head.ok_or_else(|| {
             self.refusal("has no complete log; check the URL, or see docs/operating/runbook.md, LOG_CLOSED")
         })?;
@@ -167,53 +166,53 @@ impl Copier {
             return Ok(());
         }
         let replica = Replica::open(directory, &Options::new(REPLICA_ROLE))?;
-        let mut mark = replica.mark().unwrap_or(Mark::beginning(head.log));
+        let mut cursor = replica.cursor().unwrap_or(Cursor::beginning(head.log));
         let is_behind = replica
-            .mark()
+            .cursor()
             .is_none_or(|own| own.log == head.log && own.offset < state.start);
         if let Some(postgres) = self.log.postgres().filter(|_| is_behind) {
-            fold::load((&self.log, postgres), &replica, &state, |bytes| {
+            fold::load(&self.log, postgres, &replica, &state, |bytes| {
                 progress(bytes);
                 true
             })?;
             let moved_on = || Error::NoPeer("its start has moved meanwhile".to_owned());
-            mark = replica.mark().ok_or_else(moved_on)?;
+            cursor = replica.cursor().ok_or_else(moved_on)?;
             let whole_at = head.offset;
-            replica.set_position(Some(Position { mark, whole_at }))?;
-        } else if replica.mark().is_none() && state.start == 0 {
+            replica.set_position(Some(Position { cursor, whole_at }))?;
+        } else if replica.cursor().is_none() && state.start == 0 {
             replica.clear()?;
             let whole_at = head.offset;
-            replica.set_position(Some(Position { mark, whole_at }))?;
+            replica.set_position(Some(Position { cursor, whole_at }))?;
         }
-        while mark != head {
-            let state = self.wait(self.log.read(Some(mark.offset)))?;
-            if mark.log == head.log && mark.offset < state.start {
+        while cursor != head {
+            let state = self.wait(self.log.read(Some(cursor.offset)))?;
+            if cursor.log == head.log && cursor.offset < state.start {
                 return Err(Error::NoPeer(format!("it begins at offset {}", state.start)));
             }
             // The replica's coordinator may have gone past `head` before it stopped.
-            if state.head == Some(mark) {
+            if state.head == Some(cursor) {
                 break;
             }
             // Closing the log (H8) is permanent, so rule out a stale read first.
-            if state.end() < mark.offset && state.end() < self.wait(self.log.read_by_writing())?.end() {
+            if state.end() < cursor.offset && state.end() < self.wait(self.log.read_by_writing())?.end() {
                 continue;
             }
             if state.batches.is_empty() {
                 return Err(self.close_lost(&state, head, &replica));
             }
             for batch in &state.batches {
-                let (changes, next) = (decode(batch)?, mark.after(batch));
-                if changes.previous_digest != mark.digest {
+                let (changes, next) = (decode(batch)?, cursor.after(batch));
+                if changes.previous_digest != cursor.digest {
                     return Err(self.close_lost(&state, head, &replica));
                 }
-                replica.advance([mark, next], &changes)?;
-                mark = next;
-                if mark == head {
+                replica.advance([cursor, next], &changes)?;
+                cursor = next;
+                if cursor == head {
                     break;
                 }
             }
             replica.force()?;
-            progress(mark.offset);
+            progress(cursor.offset);
         }
         Ok(())
     }
@@ -229,8 +228,8 @@ impl Copier {
         }
         let replica = Replica::open(directory, &Options::new(REPLICA_ROLE))?;
         let end = replica
-            .mark()
-            .filter(|mark| state.head.is_some_and(|head| head.log == mark.log));
+            .cursor()
+            .filter(|cursor| state.head.is_some_and(|head| head.log == cursor.log));
         let end = end.ok_or_else(|| self.not_continued())?;
         let recorded = state.owner.as_ref().and_then(|owner| owner.place.as_ref());
         if let (Some(Change::Hosts), Some(place), None) = (state.change(), recorded, &state.closed) {
@@ -305,14 +304,14 @@ impl Copier {
     }
 
     /// Closes a log that has lost data (H8), or a rerun with an empty directory would move the shortened log out.
-    fn close_lost(&self, seen: &State, head: Mark, replica: &Replica) -> Error {
-        let Some(Position { mark, whole_at }) = replica.position().filter(|at| at.mark.log == head.log)
+    fn close_lost(&self, seen: &State, head: Cursor, replica: &Replica) -> Error {
+        let Some(Position { cursor, whole_at }) = replica.position().filter(|at| at.cursor.log == head.log)
         else {
             return self.not_continued();
         };
         // An incomplete replica has only found a deleted batch. The coordinators have applied it, and need not stop.
-        if mark.offset < whole_at && whole_at <= head.offset {
-            return Error::NoPeer(format!("its batch at offset {} was deleted", mark.offset));
+        if cursor.offset < whole_at && whole_at <= head.offset {
+            return Error::NoPeer(format!("its batch at offset {} was deleted", cursor.offset));
         }
         let why = "it lacks what a replica has, so etcd has lost data; follow docs/operating/runbook.md, LOG_CLOSED";
         let why = if self.settings.is_postgres() {
@@ -330,10 +329,6 @@ impl Copier {
              decisions too, and must be restored: docs/operating/runbook.md, LOG_CLOSED",
         )
     }
-}
-
-fn moved_to(directory: &Path) -> String {
-    format!("it was moved to the directory {} ", directory.display())
 }
 
 fn read_claim(directory: &Path) -> Option<String> {

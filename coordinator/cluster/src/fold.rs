@@ -19,13 +19,13 @@ pub(crate) fn first_batches(
     state: &State,
     needless: u64,
 ) -> Result<(u64, Folded, Fold), Error> {
-    let (mut mark, mut keys) = (state.beginning(), BTreeSet::new());
-    let needless = needless.min(replica.mark().map_or(0, |applied| applied.offset));
+    let (mut cursor, mut keys) = (state.beginning(), BTreeSet::new());
+    let needless = needless.min(replica.cursor().map_or(0, |applied| applied.offset));
     let mut batches = state.batches.iter();
-    while mark.offset < needless {
+    while cursor.offset < needless {
         let Some(batch) = batches.next() else { break };
         let changes = decode(batch)?;
-        if changes.previous_digest != mark.digest {
+        if changes.previous_digest != cursor.digest {
             break;
         }
         keys.extend(
@@ -34,13 +34,13 @@ pub(crate) fn first_batches(
                 .into_iter()
                 .map(|change| (change.space, change.key)),
         );
-        mark = mark.after(batch);
+        cursor = cursor.after(batch);
     }
-    if mark.offset == state.start && mark.offset < needless {
+    if cursor.offset == state.start && cursor.offset < needless {
         return Err(Error::Database(format!(
             "its batch at offset {} was deleted or changed, so only the replicas have the whole log; move the log out \
              and in again with `covenant log copy`",
-            mark.offset
+            cursor.offset
         )));
     }
     let mut fold = Fold::default();
@@ -50,24 +50,25 @@ pub(crate) fn first_batches(
     }
     fold.whole_at = replica.settled_offset();
     let folded = Folded {
-        digest: mark.digest,
+        digest: cursor.digest,
         whole_at: fold.whole_at,
         format: replica.image.format(),
     };
-    Ok((mark.offset, folded, fold))
+    Ok((cursor.offset, folded, fold))
 }
 
 /// Replaces a replica by the folded values, and gives `progress` the bytes so far. Blocks.
 ///
 /// The replica is left without a position if the log's start or its place changes meanwhile.
 pub(crate) fn load(
-    (log, postgres): (&Log, &Postgres),
+    log: &Log,
+    postgres: &Postgres,
     replica: &Replica,
     before: &State,
     mut progress: impl FnMut(u64) -> bool,
 ) -> Result<(), Error> {
     replica.clear()?;
-    let mark = before.beginning();
+    let cursor = before.beginning();
     let page = |after: Vec<u8>| {
         let postgres = postgres.clone();
         log.runtime
@@ -81,7 +82,7 @@ pub(crate) fn load(
             .block_on(next)
             .map_err(|error| Error::Database(error.to_string()))??;
         let now = log.runtime.block_on(log.state())?;
-        if (now.beginning(), &now.place) != (mark, &before.place) || !progress(bytes) {
+        if (now.beginning(), &now.place) != (cursor, &before.place) || !progress(bytes) {
             return Ok(());
         }
         let Some(last) = rows.last() else { break };
@@ -111,6 +112,6 @@ pub(crate) fn load(
     }
     replica.image.raise_format(format)?;
     let whole_at = before.folded.map_or(0, |folded| folded.whole_at);
-    replica.set_position(Some(Position { mark, whole_at }))?;
+    replica.set_position(Some(Position { cursor, whole_at }))?;
     replica.force()
 }

@@ -1,6 +1,6 @@
 //! Keeps a member's copy of the journal on its own disk, and applies only what the store has committed (H2).
 //!
-//! Changes only put and delete, so applying the log again from an earlier mark gives the same values. That is why a
+//! Changes only put and delete, so applying the log again from an earlier cursor gives the same values. That is why a
 //! crash in the middle of a batch does no harm, and why a replica can be copied while it changes.
 
 use std::path::Path;
@@ -14,14 +14,14 @@ use covenant_proto::v1::CopyReplicaResponse;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::log::{Mark, json};
+use crate::log::{Cursor, json};
 use crate::{Error, lock};
 
 /// The role of a replica's directory. No coordinator starts on it alone, because it may lack the last decisions.
 /// The text is stored, and is the same for PostgreSQL.
 pub const REPLICA_ROLE: &str = "coordinator on etcd";
 
-/// Whether a directory's role marks it as a replica, active or retired.
+/// Whether a directory's role cursors it as a replica, active or retired.
 #[must_use]
 pub fn is_replica(directory: &Path) -> bool {
     matches!(covenant_journal::owner(directory), Ok(Some(role)) if role == REPLICA_ROLE)
@@ -33,8 +33,9 @@ const PIECE_VALUES: usize = 256;
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Position {
     /// The next batch to apply begins here.
-    pub(crate) mark: Mark,
-    /// A copied replica is consistent only once `mark` reaches this offset, because its source kept changing.
+    #[serde(rename = "mark")]
+    pub(crate) cursor: Cursor,
+    /// A copied replica is consistent only once `cursor` reaches this offset, because its source kept changing.
     pub(crate) whole_at: u64,
 }
 
@@ -47,7 +48,7 @@ fn position_key() -> Key {
 pub struct Replica {
     pub(crate) image: Arc<dyn Image>,
     position: Mutex<Option<Position>>,
-    durable: Mutex<Option<Mark>>,
+    durable: Mutex<Option<Cursor>>,
     /// Held while writing. Counts how often the replica was emptied.
     writing: Mutex<u64>,
     forcing_since: Mutex<Option<Instant>>,
@@ -83,7 +84,7 @@ impl Replica {
         Ok(Self {
             image,
             position: position.into(),
-            durable: position.map(|at| at.mark).into(),
+            durable: position.map(|at| at.cursor).into(),
             writing: Mutex::default(),
             forcing_since: Mutex::default(),
             room: None,
@@ -98,17 +99,17 @@ impl Replica {
     /// The offset up to which it has the whole log; `None` while it is being copied from another.
     pub fn offset(&self) -> Option<u64> {
         let position = self.position()?;
-        Some(position.mark.offset).filter(|offset| *offset >= position.whole_at)
+        Some(position.cursor.offset).filter(|offset| *offset >= position.whole_at)
     }
 
-    pub(crate) fn mark(&self) -> Option<Mark> {
-        Some(self.position()?.mark)
+    pub(crate) fn cursor(&self) -> Option<Cursor> {
+        Some(self.position()?.cursor)
     }
 
     /// The end of the last batch that has changed any value.
     pub(crate) fn settled_offset(&self) -> u64 {
         let _writing = lock(&self.writing);
-        self.mark().map_or(0, |mark| mark.offset)
+        self.cursor().map_or(0, |cursor| cursor.offset)
     }
 
     pub(crate) fn get(&self, space: u32, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
@@ -116,7 +117,7 @@ impl Replica {
         Ok(self.image.get(space, &key)?)
     }
 
-    pub(crate) fn durable(&self) -> Option<Mark> {
+    pub(crate) fn durable(&self) -> Option<Cursor> {
         *lock(&self.durable)
     }
 
@@ -133,25 +134,28 @@ impl Replica {
         lock(&self.forcing_since).is_some_and(|since| since.elapsed() > limit)
     }
 
-    /// Applies the batch between two marks, unless that has been done.
-    pub(crate) fn advance(&self, [from, to]: [Mark; 2], changes: &ImageChanges) -> Result<(), Error> {
+    /// Applies the batch between two cursors, unless that has been done.
+    pub(crate) fn advance(&self, [from, to]: [Cursor; 2], changes: &ImageChanges) -> Result<(), Error> {
         let _writing = lock(&self.writing);
-        let Some(position) = self.position().filter(|position| position.mark == from) else {
+        let Some(position) = self.position().filter(|position| position.cursor == from) else {
             return Ok(());
         };
         self.write(changes)?;
-        self.set_position(Some(Position { mark: to, ..position }))
+        self.set_position(Some(Position {
+            cursor: to,
+            ..position
+        }))
     }
 
     pub(crate) fn force(&self) -> Result<(), Error> {
         let _writing = lock(&self.writing);
-        let mark = self.mark();
-        if mark.is_none() || mark != self.durable() {
+        let cursor = self.cursor();
+        if cursor.is_none() || cursor != self.durable() {
             *lock(&self.forcing_since) = Some(Instant::now());
             self.image.flush()?;
             self.image.sync()?;
             *lock(&self.forcing_since) = None;
-            *lock(&self.durable) = mark;
+            *lock(&self.durable) = cursor;
         }
         Ok(())
     }
@@ -243,7 +247,7 @@ impl Replica {
         let (cleared, began) = now().ok_or_else(replaced)?;
         // The log's id comes first, so that the receiver can check it before clearing its own replica.
         let first = ImageChanges {
-            previous_digest: began.mark.log,
+            previous_digest: began.cursor.log,
             ..Default::default()
         };
         send(CopyReplicaResponse {
@@ -258,8 +262,8 @@ impl Replica {
         })?;
         let (_, ended) = now().filter(|(now, _)| *now == cleared).ok_or_else(replaced)?;
         let position = json(&Position {
-            mark: began.mark,
-            whole_at: ended.whole_at.max(ended.mark.offset),
+            cursor: began.cursor,
+            whole_at: ended.whole_at.max(ended.cursor.offset),
         });
         send(CopyReplicaResponse {
             position,
@@ -310,24 +314,24 @@ pub(crate) fn without_position(space: Space, scan: Scan) -> Scan {
     )
 }
 
-pub(crate) fn place(replica: &Replica, mark: Mark) -> Result<(), Error> {
-    replica.set_position(Some(Position { mark, whole_at: 0 }))?;
+pub(crate) fn place(replica: &Replica, cursor: Cursor) -> Result<(), Error> {
+    replica.set_position(Some(Position { cursor, whole_at: 0 }))?;
     replica.force()
 }
 
-/// Packs all values into batches, passes each to `take` with the marks before and after it, and returns the last mark.
+/// Packs all values into batches, passes each to `take` with the cursors before and after it, and returns the last cursor.
 pub(crate) fn each_batch(
     replica: &Replica,
-    mut mark: Mark,
-    mut take: impl FnMut([Mark; 2], Vec<u8>) -> Result<(), Error>,
-) -> Result<Mark, Error> {
+    mut cursor: Cursor,
+    mut take: impl FnMut([Cursor; 2], Vec<u8>) -> Result<(), Error>,
+) -> Result<Cursor, Error> {
     replica.each_piece(|mut piece| {
-        piece.previous_digest = mark.digest;
-        let (from, batch) = (mark, piece.encode_to_vec());
-        mark = from.after(&batch);
-        take([from, mark], batch)
+        piece.previous_digest = cursor.digest;
+        let (from, batch) = (cursor, piece.encode_to_vec());
+        cursor = from.after(&batch);
+        take([from, cursor], batch)
     })?;
-    Ok(mark)
+    Ok(cursor)
 }
 
 /// Adds an entry to the audit log, unless the last one contains `id`.

@@ -9,7 +9,7 @@ use covenant_net::{Dialer, Role};
 use covenant_proto::v1::CopyReplicaRequest;
 use covenant_proto::v1::cluster_service_client::ClusterServiceClient;
 
-use crate::log::{Mark, Owner, READ_BYTES, REWRITING, State, WENT_BACK};
+use crate::log::{Closure, Cursor, Owner, READ_BYTES, State, WENT_BACK};
 use crate::member::Task;
 use crate::replica::{Position, decode};
 use crate::view::Seen;
@@ -83,19 +83,22 @@ impl Member {
                 ImageError::new("looking for the data directory", "it was deleted or replaced").into(),
             );
         }
-        let mark = self.replica.mark();
-        let state = self.wait(self.log.read(mark.map(|mark| mark.offset)))?;
+        let cursor = self.replica.cursor();
+        let state = self.wait(self.log.read(cursor.map(|cursor| cursor.offset)))?;
         if !self.limits_fit.load(Ordering::Relaxed) {
             self.wait(self.log.check_settings())?;
             self.limits_fit.store(true, Ordering::Relaxed);
         }
         // Closing the log (H8) is permanent, so rule out a stale read first.
-        let known = self.replica.position().map(|at| at.whole_at.max(at.mark.offset));
+        let known = self
+            .replica
+            .position()
+            .map(|at| at.whole_at.max(at.cursor.offset));
         let is_short = |state: &State| state.head.map(|head| head.offset) < known;
         if is_short(&state) && !is_short(&self.wait(self.log.read_by_writing())?) {
             return Ok(None);
         }
-        let Some(head) = self.check(&state, mark)? else {
+        let Some(head) = self.check(&state, cursor)? else {
             if !self.settings.create {
                 return Err(Error::NoLog(self.log.url.clone()));
             }
@@ -104,8 +107,8 @@ impl Member {
         let pulse_silence = self.wait(self.log.pulse_silence(&state))?;
         lock(&self.view).update(&state, pulse_silence);
         lock(&self.witness).see(&state);
-        let is_at_end = match state.closed.as_deref() {
-            Some(REWRITING) => Ok(true),
+        let is_at_end = match state.closure() {
+            Some(Closure::Rewriting) => Ok(true),
             _ => self.catch_up(&state, head, follower),
         };
         if state.has_gone_back() && matches!(is_at_end, Ok(true) | Err(Error::WentBack(_))) {
@@ -133,17 +136,21 @@ impl Member {
     }
 
     /// Brings the replica closer to `head`, and returns whether it is there.
-    fn catch_up(&self, state: &State, head: Mark, follower: &mut dyn Follower) -> Result<bool, Error> {
-        let Some(mark) = self.replica.mark().filter(|mark| mark.offset >= state.start) else {
+    fn catch_up(&self, state: &State, head: Cursor, follower: &mut dyn Follower) -> Result<bool, Error> {
+        let Some(cursor) = self
+            .replica
+            .cursor()
+            .filter(|cursor| cursor.offset >= state.start)
+        else {
             self.set_progress(false, head.offset);
             follower.reset();
             lock(&self.witness).followed = None;
             return self.replace_replica(state, head).map(|()| false);
         };
-        let (was_ready, behind) = (self.progress().0, head.offset.saturating_sub(mark.offset));
+        let (was_ready, behind) = (self.progress().0, head.offset.saturating_sub(cursor.offset));
         self.set_progress(was_ready && behind < 8 * READ_BYTES, behind);
-        let end = self.follow(state, mark, follower)?;
-        if !was_ready && end.offset / PROGRESS_BYTES > mark.offset / PROGRESS_BYTES {
+        let end = self.follow(state, cursor, follower)?;
+        if !was_ready && end.offset / PROGRESS_BYTES > cursor.offset / PROGRESS_BYTES {
             tracing::info!(
                 bytes_left = head.offset - end.offset,
                 "reading the recent part of the log"
@@ -161,11 +168,11 @@ impl Member {
     }
 
     /// The log's end, if it is the replica's log.
-    fn check(&self, state: &State, mark: Option<Mark>) -> Result<Option<Mark>, Error> {
+    fn check(&self, state: &State, cursor: Option<Cursor>) -> Result<Option<Cursor>, Error> {
         if let Some(why) = state.closed.as_ref().filter(|_| !state.has_gone_back()) {
             return Err(Error::Closed(why.clone()));
         }
-        if mark.is_some_and(|mark| state.head.is_none_or(|head| head.log != mark.log)) {
+        if cursor.is_some_and(|cursor| state.head.is_none_or(|head| head.log != cursor.log)) {
             let (url, found) = (&self.log.url, state.head.map_or("no log", |_| "another log"));
             return Err(Error::OtherLog(format!(
                 "the data directory is a replica, and {url} has {found}; correct --log or --data-dir. If the store has lost its data, keep \
@@ -176,20 +183,25 @@ impl Member {
     }
 
     /// Applies the batches that were read, and returns the replica's new end.
-    fn follow(&self, state: &State, mut mark: Mark, follower: &mut dyn Follower) -> Result<Mark, Error> {
+    fn follow(
+        &self,
+        state: &State,
+        mut cursor: Cursor,
+        follower: &mut dyn Follower,
+    ) -> Result<Cursor, Error> {
         let whole_at = self.replica.position().map_or(0, |position| position.whole_at);
         if whole_at > state.end() && state.place.is_some() {
-            return Err(self.close_lost(state, mark));
+            return Err(self.close_lost(state, cursor));
         }
-        if whole_at > state.end() || (state.batches.is_empty() && state.head != Some(mark)) {
-            return self.not_continued(state, mark);
+        if whole_at > state.end() || (state.batches.is_empty() && state.head != Some(cursor)) {
+            return self.not_continued(state, cursor);
         }
         for batch in &state.batches {
-            let (changes, next) = (decode(batch)?, mark.after(batch));
-            if changes.previous_digest != mark.digest {
-                return self.not_continued(state, mark);
+            let (changes, next) = (decode(batch)?, cursor.after(batch));
+            if changes.previous_digest != cursor.digest {
+                return self.not_continued(state, cursor);
             }
-            self.replica.advance([mark, next], &changes)?;
+            self.replica.advance([cursor, next], &changes)?;
             if changes
                 .changes
                 .iter()
@@ -197,21 +209,21 @@ impl Member {
             {
                 follower.checkpointed(&self.replica.image);
             }
-            mark = next;
+            cursor = next;
         }
-        self.replica.force().map(|()| mark)
+        self.replica.force().map(|()| cursor)
     }
 
-    fn not_continued(&self, state: &State, mark: Mark) -> Result<Mark, Error> {
-        if self.is_new.load(Ordering::Relaxed) && mark.offset < state.end() {
+    fn not_continued(&self, state: &State, cursor: Cursor) -> Result<Cursor, Error> {
+        if self.is_new.load(Ordering::Relaxed) && cursor.offset < state.end() {
             // Somebody has deleted a batch. The others have applied it, and need not stop.
-            return self.copy_replica(mark.offset + 1, mark.log).map(|()| mark);
+            return self.copy_replica(cursor.offset + 1, cursor.log).map(|()| cursor);
         }
-        Err(self.close_lost(state, mark))
+        Err(self.close_lost(state, cursor))
     }
 
     /// H8: closes the log, because the store has lost batches that this replica has. Members further behind cannot know.
-    fn close_lost(&self, state: &State, mark: Mark) -> Error {
+    fn close_lost(&self, state: &State, cursor: Cursor) -> Error {
         if state.place.is_some() {
             let why = format!("{WENT_BACK} that the replica of {} has", self.address);
             let failed = state
@@ -226,7 +238,7 @@ impl Member {
              directory, and follow docs/operating/runbook.md, LOG_CLOSED",
             state.end(),
             self.address,
-            mark.offset
+            cursor.offset
         );
         self.wait(self.log.close(state, &why))
             .err()
@@ -270,7 +282,7 @@ impl Member {
         })
     }
 
-    fn take(self: &Arc<Self>, seen: &State, end: Mark) -> Result<Option<Arc<Tenure>>, Error> {
+    fn take(self: &Arc<Self>, seen: &State, end: Cursor) -> Result<Option<Arc<Tenure>>, Error> {
         let owner = self.next_owner(seen)?;
         lock(&self.attempt).0 = Some(owner.token);
         let sent = Instant::now();
@@ -299,10 +311,10 @@ impl Member {
         Ok(Some(leadership))
     }
 
-    fn replace_replica(&self, state: &State, head: Mark) -> Result<(), Error> {
+    fn replace_replica(&self, state: &State, head: Cursor) -> Result<(), Error> {
         if let Some(postgres) = self.log.postgres().filter(|_| state.start > 0) {
             let mut logged = None;
-            return fold::load((&self.log, postgres), &self.replica, state, |bytes| {
+            return fold::load(&self.log, postgres, &self.replica, state, |bytes| {
                 if logged.replace(bytes / PROGRESS_BYTES) != Some(bytes / PROGRESS_BYTES) {
                     tracing::info!(
                         bytes,
@@ -316,7 +328,7 @@ impl Member {
         if state.start == 0 {
             self.replica.clear()?;
             self.replica.set_position(Some(Position {
-                mark: Mark::beginning(head.log),
+                cursor: Cursor::beginning(head.log),
                 whole_at: 0,
             }))?;
             return self.replica.force();
@@ -373,7 +385,7 @@ impl Member {
                         "it has another log; check its --advertise".to_owned(),
                     ));
                 }
-                if self.replica.mark().is_some() {
+                if self.replica.cursor().is_some() {
                     tracing::warn!(
                         "etcd has already deleted batches that this replica lacks; if this repeats, raise \
                          etcd.keep_bytes"

@@ -173,8 +173,8 @@ impl View {
         let of_this_log = seen
             .presence
             .durable
-            .filter(|mark| self.state.head.is_some_and(|head| head.log == mark.log));
-        of_this_log.map_or(0, |mark| mark.offset)
+            .filter(|cursor| self.state.head.is_some_and(|head| head.log == cursor.log));
+        of_this_log.map_or(0, |cursor| cursor.offset)
     }
 
     pub(crate) fn kept_bytes(&self) -> u64 {

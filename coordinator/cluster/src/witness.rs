@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::log::{Mark, Owner, State};
+use crate::log::{Cursor, Owner, State};
 use crate::store::{Change, Place};
 
 /// What this process has seen of the log.
@@ -101,7 +101,7 @@ impl Witness {
 
 /// An acceptance holds for exactly the log that the operator has seen.
 #[derive(Clone, PartialEq)]
-pub(crate) struct Accident(Option<Place>, Option<Mark>, i64, bool);
+pub(crate) struct Accident(Option<Place>, Option<Cursor>, i64, bool);
 
 impl Accident {
     pub(crate) fn of(state: &State) -> Self {

@@ -73,7 +73,8 @@ pub(crate) struct Route {
 
 impl Route {
     pub(crate) fn new<Q, B, A, F>(
-        (method, path): (Method, &'static str),
+        method: Method,
+        path: &'static str,
         rpc: &'static str,
         handler: fn(Call, Q, B) -> F,
     ) -> Self

@@ -209,7 +209,8 @@ impl Agents {
     /// Takes a frame of a stream. Only the newest stream's report counts.
     pub(crate) fn take(
         &mut self,
-        (name, stream): (&Name, u64),
+        name: &Name,
+        stream: u64,
         report: Option<Report>,
         results: Vec<BranchCommandResult>,
     ) {
@@ -228,7 +229,7 @@ impl Agents {
     }
 
     /// Notes the end of a stream. The report stays only if the name has joined: otherwise nobody could retire it.
-    pub(crate) fn leave(&mut self, (name, stream): (&Name, u64), has_joined: bool) {
+    pub(crate) fn leave(&mut self, name: &Name, stream: u64, has_joined: bool) {
         if let Some(entry) = self.entries.get_mut(name).filter(|entry| entry.is_on(stream)) {
             entry.stream = None;
             if !has_joined {

@@ -4,13 +4,15 @@
 //! Nothing here is stored: it is learnt again after a restart. The rules are in `covenant-agent` and `covenant-losses`.
 
 mod agents;
-mod asked;
 mod attempts;
+mod cold_start;
 pub(crate) mod failures;
 mod holds;
 mod keys;
+mod lock_waits;
 mod lookups;
 mod resources;
+mod roster;
 pub(crate) mod wait_graph;
 
 use std::collections::BTreeMap;
@@ -23,17 +25,18 @@ use agents::Agents;
 pub(crate) use agents::{
     Database, DatabaseBranch, MAX_REPORTED_BRANCHES, Report, State, Stream, is_prepared, millis, word,
 };
+pub(crate) use cold_start::ColdStart;
 pub(crate) use holds::Stamper;
 pub(crate) use lookups::Lookup;
 use lookups::Lookups;
-pub(crate) use resources::{ListedBranch, Resource, ScanResourceResponse, heuristic_of};
+pub(crate) use resources::{ListedBranch, Resource, SCAN_FAILED, ScanResourceResponse, heuristic_of};
+pub(crate) use roster::{Roster, not_whole};
 use wait_graph::Waits;
 
 #[derive(Default)]
 pub(crate) struct Databases {
     pub(crate) agents: Agents,
     pub(crate) abandoned: Abandoned,
-    pub(crate) asked: asked::Asked,
     pub(crate) attempts: attempts::Attempts,
     pub(crate) losses: LossMachine,
     pub(crate) holds: holds::Holds,

@@ -89,13 +89,6 @@ impl Driver {
             .drop_delivered(&self.machine, decided);
     }
 
-    /// The position of a record that the machine does not write. It too must not hide a lost tail (A13).
-    pub(super) fn reserve_lsn(&mut self) -> Lsn {
-        let lsn = self.machine.reserve_lsn();
-        self.databases.losses.lost_tail.note_append(lsn);
-        lsn
-    }
-
     fn append(&mut self, lsn: Lsn, record: &Record, force: bool) {
         self.lifecycle.crash.before_append(&self.machine, lsn, record);
         self.databases.losses.lost_tail.note_append(lsn);

@@ -30,19 +30,20 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::clock::{Clock, unix_millis};
-use crate::databases::Databases;
+use crate::databases::{ColdStart, Databases, Roster};
 use crate::feed::Feed;
 use crate::operators::{Line, Operators};
 use crate::sagas::Sagas;
 use crate::sagas::actions::Services;
 use crate::sagas::http_steps::{HttpServices, HttpSteps};
 use crate::storage::Storage;
+use crate::storage::appender::Appender;
 use crate::storage::crash::Crash;
 use crate::storage::recovery::Recovered;
 use crate::transactions::Transactions;
 use crate::transactions::sessions::Sessions;
 use crate::{Config, Error};
-pub(crate) use databases::holds::{hold_broken, not_whole};
+pub(crate) use databases::holds::hold_broken;
 pub(crate) use databases::scans::{Scanned, name_in_use};
 use handle::Call;
 pub(crate) use handle::{ExecuteCall, Handle, Inputs, MAX_WATCH_LAG, Pending, Phase, channel};
@@ -59,12 +60,16 @@ const MAX_ROUND: usize = 256;
 const CLOCK_PERIOD: Duration = Duration::from_secs(1);
 
 /// The loop's whole state: the transaction machine, and one part for each subject.
+///
+/// Only work that steps a machine needs all of it, because a step's effects can reach every part. Other work is a
+/// method of its subject, or gets a narrow view such as [`Driver::roster`] or [`Driver::appender`].
 pub(crate) struct Driver {
     /// It also numbers the records of all other parts.
     pub(crate) machine: Coordinator,
     pub(crate) transactions: Transactions,
     pub(crate) sessions: Sessions,
     pub(crate) databases: Databases,
+    pub(crate) cold_start: ColdStart,
     pub(crate) sagas: Sagas,
     pub(crate) services: Services,
     pub(crate) feed: Feed,
@@ -81,7 +86,8 @@ impl Driver {
         recovered: Recovered,
         crash: Crash,
         inputs: Inputs,
-        (spans, http): (Option<Spans>, HttpServices),
+        spans: Option<Spans>,
+        http: HttpServices,
         gate: covenant_net::Gate,
     ) -> Self {
         let keep_alive_ms = config.sessions.keep_alive_interval_ms + config.sessions.keep_alive_timeout_ms;
@@ -90,6 +96,7 @@ impl Driver {
             transactions: Transactions::new(recovered.archive, &config.transactions),
             sessions: Sessions::new(Duration::from_millis(keep_alive_ms) + CLOCK_PERIOD),
             databases: Databases::default(),
+            cold_start: ColdStart::new(recovered.leadership.clone()),
             sagas: recovered.sagas,
             services: Services::new(spans.clone(), HttpSteps::new(http, recovered.leadership.clone())),
             feed: recovered.feed.retaining(config.events.clone()),
@@ -99,6 +106,25 @@ impl Driver {
             // The machine counts from the wall clock that it was recovered with.
             clock: Clock::since(recovered.started),
             inputs,
+        }
+    }
+
+    pub(crate) fn roster(&self) -> Roster<'_> {
+        Roster {
+            machine: &self.machine,
+            databases: &self.databases,
+            failures: &self.operators.tally.failures,
+            losses: &self.feed.losses,
+            clock: &self.clock,
+        }
+    }
+
+    pub(crate) fn appender(&mut self) -> Appender<'_> {
+        Appender {
+            machine: &mut self.machine,
+            lost_tail: &mut self.databases.losses.lost_tail,
+            feed: &mut self.feed,
+            storage: &mut self.storage,
         }
     }
 
@@ -169,7 +195,9 @@ impl Driver {
             self.run_sagas();
             self.lifecycle.failed.take().map_or(Ok(()), Err)?;
             self.flush().await;
-            self.checkpoint_if_due(&checkpoints)?;
+            let (status, archive) = (*checkpoints.borrow(), &mut self.transactions.archive);
+            let (sagas, feed) = (&mut self.sagas, &mut self.feed);
+            (self.storage).checkpoint_if_due(status, &self.machine, archive, sagas, feed)?;
         }
         self.stop().await
     }
@@ -200,11 +228,13 @@ impl Driver {
         self.databases.losses.tick(&self.machine);
         self.databases.lookups.tick();
         self.databases.attempts.tick();
-        self.drop_explained_failures();
+        let mut failures = std::mem::take(&mut self.operators.tally.failures);
+        failures.retain(|name| self.roster().is_well(name));
+        self.operators.tally.failures = failures;
         if self.machine.is_serving() {
             self.update_phase();
             self.hand_over_if_full();
-            self.end_cold_start_if_asked();
+            self.cold_start.end_if_asked(&self.machine);
         }
         self.step(Event::Tick);
     }

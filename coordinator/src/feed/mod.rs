@@ -207,20 +207,20 @@ impl Feed {
         let (store, expired, newest) = (&self.store, self.store.start(), self.store.end());
         let consumer = |(name, consumer): (&String, &Consumer)| {
             let position = consumer.position.unwrap_or(newest);
-            let oldest = store.mark(position);
-            let used = oldest.map_or(0.0, |mark| store.retention_used(mark, now));
+            let oldest = store.header(position);
+            let used = oldest.map_or(0.0, |header| store.retention_used(header, now));
             let mut view = ConsumerView {
                 name: name.clone(),
                 position: consumer.position,
                 connected: self.subscribers.is_connected(name),
                 lag: newest - position,
-                oldest_unacknowledged: oldest.map(|mark| timestamp(mark.time)),
+                oldest_unacknowledged: oldest.map(|header| timestamp(header.time)),
                 missed: expired.saturating_sub(position),
                 retention_used: if position < expired { 1.0 } else { used },
                 dead_letters: consumer.letters().count() as u64,
                 ..ConsumerView::default()
             };
-            let waited = oldest.map(|mark| Duration::from_millis(now.saturating_sub(mark.time)));
+            let waited = oldest.map(|header| Duration::from_millis(now.saturating_sub(header.time)));
             let problem =
                 self.health
                     .problem(&view, waited, Instant::now(), Duration::from_millis(too_long_ms));
@@ -234,13 +234,13 @@ impl Feed {
         let mut consumers = Vec::from_iter(self.consumers.0.iter().map(consumer));
         consumers.extend(unstored.filter(|one| !one.problem.is_empty()));
         consumers.sort_by(|one, other| one.name.cmp(&other.name));
-        let oldest = store.mark(expired);
+        let oldest = store.header(expired);
         v1::GetFeedResponse {
             expired,
             retention_ms: store.retention.retention_ms,
             newest,
-            bytes: oldest.map_or(0, |mark| store.bytes_from(mark)),
-            oldest: oldest.map(|mark| timestamp(mark.time)),
+            bytes: oldest.map_or(0, |header| store.bytes_from(header)),
+            oldest: oldest.map(|header| timestamp(header.time)),
             consumers,
         }
     }

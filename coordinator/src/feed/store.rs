@@ -1,7 +1,7 @@
 //! Stores committed events in order, reads them by position, and expires the oldest.
 //!
 //! Item `n` of the journal's feed is the event with the position `n + 1`, so a consumer's position is the number of its
-//! next item. An item is a [`Mark`] and a `CommittedEvent` without position and time; a mark alone stands for a lost event.
+//! next item. An item is a [`Header`] and a `CommittedEvent` without position and time; a header alone stands for a lost event.
 //! Items since the last checkpoint are in memory, and their COMMITs in the log.
 
 use std::collections::VecDeque;
@@ -28,13 +28,13 @@ const MAX_PAGE_BYTES: usize = 256 * 1024;
 
 /// The header of an item. Neither field ever falls from one item to the next, so a binary search needs no index.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Mark {
+pub(crate) struct Header {
     pub(crate) time: UnixMillis,
     /// The bytes of all items before this one.
     offset: u64,
 }
 
-impl Mark {
+impl Header {
     fn of(item: &[u8]) -> Option<Self> {
         let [time, offset] = item.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
         Some(Self { time, offset })
@@ -50,7 +50,7 @@ pub(crate) struct Store {
     recent: VecDeque<Bytes>,
     /// New items are split off this buffer, which saves an allocation per item and per copy.
     arena: BytesMut,
-    next: Mark,
+    next: Header,
     /// The monotonic clock and the wall clock at startup.
     opened: (Instant, UnixMillis),
     grace_until: Instant,
@@ -63,7 +63,7 @@ impl Store {
             .rev()
             .find_map(|n| disk.get(n).ok()?)
             .unwrap_or_default();
-        let mut next = Mark::of(&last).unwrap_or_default();
+        let mut next = Header::of(&last).unwrap_or_default();
         next.offset += last.len() as u64;
         Self {
             disk,
@@ -143,25 +143,25 @@ impl Store {
         }
     }
 
-    /// The mark of the first readable item after a position.
-    pub(crate) fn mark(&self, position: u64) -> Option<Mark> {
+    /// The header of the first readable item after a position.
+    pub(crate) fn header(&self, position: u64) -> Option<Header> {
         let number = position.max(self.start);
         if number < self.written {
             let later = || Some(self.disk.scan(number).find_map(Result::ok)?.1);
             if let Some(item) = self.disk.get(number).ok().flatten().or_else(later) {
-                return Mark::of(&item);
+                return Header::of(&item);
             }
         }
-        Mark::of(self.recent.get(number.saturating_sub(self.written) as usize)?)
+        Header::of(self.recent.get(number.saturating_sub(self.written) as usize)?)
     }
 
     /// The position of the last event for which `is_before` holds.
-    pub(crate) fn search(&self, is_before: impl Fn(Mark) -> bool) -> u64 {
+    pub(crate) fn search(&self, is_before: impl Fn(Header) -> bool) -> u64 {
         let (mut low, mut high, mut step) = (self.start, self.end(), 0);
         while low < high {
             // The steps grow from the front, because expiry usually finds its answer in the first blocks.
             let probe = low + step.min((high - low) / 2);
-            if self.mark(probe).is_some_and(&is_before) {
+            if self.header(probe).is_some_and(&is_before) {
                 (low, step) = (probe + 1, step.saturating_mul(2) | 1);
             } else {
                 high = probe;
@@ -170,13 +170,13 @@ impl Store {
         low
     }
 
-    pub(super) fn bytes_from(&self, mark: Mark) -> u64 {
-        self.next.offset.saturating_sub(mark.offset)
+    pub(super) fn bytes_from(&self, header: Header) -> u64 {
+        self.next.offset.saturating_sub(header.offset)
     }
 
-    pub(super) fn retention_used(&self, mark: Mark, now: UnixMillis) -> f64 {
-        let by_time = now.saturating_sub(mark.time) as f64 / self.retention.retention_ms as f64;
-        by_time.max(self.bytes_from(mark) as f64 / self.retention.max_bytes as f64)
+    pub(super) fn retention_used(&self, header: Header, now: UnixMillis) -> f64 {
+        let by_time = now.saturating_sub(header.time) as f64 / self.retention.retention_ms as f64;
+        by_time.max(self.bytes_from(header) as f64 / self.retention.max_bytes as f64)
     }
 
     /// Extends retention for `time`, so that a reader at the oldest event can read it before it expires.
@@ -193,7 +193,8 @@ impl Store {
         if Instant::now() < self.grace_until {
             (age, bytes) = (age + MAX_GRACE.as_millis() as u64, bytes + bytes / 2);
         }
-        self.start = self.search(|mark| now.saturating_sub(mark.time) > age || self.bytes_from(mark) > bytes);
+        self.start =
+            self.search(|header| now.saturating_sub(header.time) > age || self.bytes_from(header) > bytes);
     }
 
     /// Locates the events after a position. The subscriber's task does any disk read, outside the loop.
@@ -261,7 +262,7 @@ fn read(disk: &ArchiveReader, position: u64) -> Result<Vec<Bytes>, Status> {
 }
 
 fn decode((item, position): (Bytes, u64)) -> Option<CommittedEvent> {
-    let time = Some(timestamp(Mark::of(&item)?.time));
+    let time = Some(timestamp(Header::of(&item)?.time));
     let stored = CommittedEvent::decode(item.slice(MARK_BYTES..)).ok()?;
     stored.event.is_some().then_some(CommittedEvent {
         position,

@@ -51,8 +51,9 @@ impl LogService for ClusterApi {
             let leadership = member.tenure().ok_or_else(|| not_owner(&member))?;
             let entry = entry(&by, LogDoubt::Unchecked, &cluster.log);
             let audit = move |driver: &mut Driver| {
-                let waits = driver.why_fences_wait().is_some() && !driver.machine.is_suspect();
-                Ok((waits, (waits && is_real).then(|| driver.audit(entry))))
+                let waits = driver.cold_start.why_fences_wait(&driver.machine).is_some()
+                    && !driver.machine.is_suspect();
+                Ok((waits, (waits && is_real).then(|| driver.appender().audit(entry))))
             };
             let (waits, durable) = self.0.call(audit).await?;
             if let Some(durable) = durable {

@@ -89,7 +89,9 @@ const MAX_REQUEST_BYTES: usize = 128 * (covenant_codec::MAX_OPERATION_BYTES + 1_
 /// Serves until `stopped` resolves or its sender is dropped.
 pub(crate) async fn serve(
     config: Config,
-    (gate, listener, arrivals): (Gate, TcpListener, Option<Arrivals>),
+    gate: Gate,
+    listener: TcpListener,
+    arrivals: Option<Arrivals>,
     handle: Handle,
     backups: covenant_backup::Server,
     stopped: oneshot::Receiver<()>,

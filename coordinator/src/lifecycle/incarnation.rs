@@ -92,6 +92,15 @@ pub(crate) struct Process<R> {
     pub(crate) local: Option<grpc::Arrivals>,
 }
 
+/// The servers that already listen while the log is opened, and their ways to the loop.
+struct Served<'a> {
+    handle: Handle,
+    inputs: Inputs,
+    backups: &'a covenant_backup::Source,
+    listen: SocketAddr,
+    metrics_listen: Option<SocketAddr>,
+}
+
 impl<R: FnOnce(Ready)> Process<R> {
     fn stopping(&self) -> impl Future<Output = ()> + use<R> {
         let mut is_stopping = self.is_stopping.clone();
@@ -113,17 +122,18 @@ impl<R: FnOnce(Ready)> Process<R> {
         );
         let (stop, stopped) = oneshot::channel::<()>();
         let backups = covenant_backup::Source::default();
-        let ports = (self.gate.clone(), grpc, self.local.clone());
         let mut transport = JoinSet::from_iter([grpc::serve(
             self.config.clone(),
-            ports,
+            self.gate.clone(),
+            grpc,
+            self.local.clone(),
             handle.clone(),
             backups.service(),
             stopped,
         )]);
         let result = tokio::select! {
             Some(ended) = transport.join_next() => return ended?.and(Err(Error::TransportEnded)),
-            result = self.work(handle, inputs, &backups, (listen, metrics_listen)) => result,
+            result = self.work(Served { handle, inputs, backups: &backups, listen, metrics_listen }) => result,
         };
         drop(stop);
         let _ = timeout(
@@ -137,25 +147,16 @@ impl<R: FnOnce(Ready)> Process<R> {
         result
     }
 
-    async fn work(
-        &mut self,
-        handle: Handle,
-        inputs: Inputs,
-        backups: &covenant_backup::Source,
-        addresses: (SocketAddr, Option<SocketAddr>),
-    ) -> Result<Vec<Unfinished>, Error> {
+    async fn work(&mut self, served: Served<'_>) -> Result<Vec<Unfinished>, Error> {
         let (started, stopping) = (Instant::now(), self.stopping());
         let (leadership, indexes) = tokio::select! {
             biased;
             () = stopping => return Ok(Vec::new()),
-            turn = self.wait_for_turn(&inputs.phase) => turn?.unzip(),
+            turn = self.wait_for_turn(&served.inputs.phase) => turn?.unzip(),
         };
         let (config, crash) = (self.config.clone(), self.crash.clone());
         let result = match recover(config, crash, leadership.clone(), indexes.flatten()).await {
-            Ok(recovered) => {
-                self.drive(recovered, (handle, inputs), backups, addresses, started)
-                    .await
-            }
+            Ok(recovered) => self.drive(recovered, served, started).await,
             Err(error) => Err(error),
         };
         match leadership.filter(|_| result.is_err()) {
@@ -170,15 +171,13 @@ impl<R: FnOnce(Ready)> Process<R> {
     async fn drive(
         &mut self,
         mut recovered: recovery::Recovered,
-        (handle, inputs): (Handle, Inputs),
-        backups: &covenant_backup::Source,
-        (listen, metrics_listen): (SocketAddr, Option<SocketAddr>),
+        served: Served<'_>,
         started: Instant,
     ) -> Result<Vec<Unfinished>, Error> {
-        let journal = recovered.journal.clone();
+        let (journal, handle) = (recovered.journal.clone(), served.handle);
         let about = Ready {
-            listen,
-            metrics_listen,
+            listen: served.listen,
+            metrics_listen: served.metrics_listen,
             name: self.config.name.clone(),
             lineage: recovered.machine.lineage().to_string(),
             incarnation: recovered.machine.incarnation().counter,
@@ -193,8 +192,9 @@ impl<R: FnOnce(Ready)> Process<R> {
             &self.config,
             recovered,
             self.crash.clone(),
-            inputs,
-            (self.spans.clone(), self.http_services.clone()),
+            served.inputs,
+            self.spans.clone(),
+            self.http_services.clone(),
             self.gate.clone(),
         );
         let driver = tokio::spawn(driver.run(effects, draining));
@@ -207,7 +207,7 @@ impl<R: FnOnce(Ready)> Process<R> {
         let serving = async {
             // The loop sets the phase once the new incarnation is durable. An error means that the loop has ended.
             if phase.wait_for(|phase| !phase.is_starting()).await.is_ok() {
-                backups.offer(&journal);
+                served.backups.offer(&journal);
                 self.serving.iter().for_each(|tell| tell());
                 let start_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
                 if let Some(ready) = self.ready.take() {

@@ -157,7 +157,7 @@ fn measure(mut report: Report, phase: Phase, driver: &mut Driver) -> Report {
     participants(&mut report, driver, &views);
     databases(&mut report, driver);
     site_backup(&mut report, driver);
-    driver.measure_waits(&mut report);
+    driver.roster().measure_waits(&mut report);
     feed(&mut report, driver);
     sagas(&mut report, &driver.sagas.machine);
     services(&mut report, &needs.services);
@@ -264,8 +264,8 @@ fn databases(report: &mut Report, driver: &Driver) {
     );
     let up = names.into_iter().map(|name| {
         // An application that is stopped says nothing about its resource.
-        let is_there = driver.is_connected(name) || driver.machine.is_resource(name);
-        let is_up = is_there && driver.database_problem(name).is_none();
+        let is_there = driver.roster().is_connected(name) || driver.machine.is_resource(name);
+        let is_up = is_there && driver.roster().database_problem(name).is_none();
         (name.as_str(), is_up.into())
     });
     report.gauges("covenant_database_up", help, "database", up);
@@ -289,7 +289,8 @@ fn databases(report: &mut Report, driver: &Driver) {
         ages,
     );
     let help = "The time since a replica of the application last listed the XA resource's prepared branches.";
-    let scans = all().filter_map(|(name, _)| Some((name.as_str(), driver.unscanned(name)?.0.as_secs_f64())));
+    let scans =
+        all().filter_map(|(name, _)| Some((name.as_str(), driver.roster().unscanned(name)?.0.as_secs_f64())));
     report.gauges("covenant_resource_scan_age_seconds", help, "database", scans);
     let help =
         "Transactions that were aborted because an agent found one of their branches past its deadline.";

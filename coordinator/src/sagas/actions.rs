@@ -249,10 +249,7 @@ impl Services {
             .spans
             .as_ref()
             .and_then(|_| begin_span(&service, &key.to_string(), &mut trace));
-        if let Err((sent, why)) = self
-            .http
-            .send(call, (&key, timeout_ms, trace), (key.clone(), span))
-        {
+        if let Err((sent, why)) = self.http.send(call, &key, timeout_ms, trace, (key.clone(), span)) {
             self.responded(&service, sent, Answer::NotDone(why, None));
         }
     }

@@ -35,6 +35,13 @@ const MAX_WATCH_LAG: usize = 4_096;
 
 pub(crate) type Waiter = oneshot::Sender<Result<SagaRecord, Refusal>>;
 
+/// A caller whose request the machine has not answered yet.
+pub(crate) struct Asking {
+    pub(crate) waiter: Waiter,
+    /// Whether it wants its answer only when the saga has ended or cannot go on.
+    pub(crate) waits: bool,
+}
+
 pub(crate) struct Sagas {
     pub(crate) machine: Machine,
     /// The replayed records, until the coordinator begins to serve.
@@ -55,7 +62,7 @@ pub(crate) struct Sagas {
     /// No checkpoint below this LSN: it would lose what recovery or a changed barrier found and is not yet durable.
     pub(crate) recovered_at: Lsn,
     /// Pending requests. The flag says whether the caller waits for the saga's end.
-    requests: HashMap<u64, (Waiter, bool)>,
+    requests: HashMap<u64, Asking>,
     last_request: u64,
     waiters: HashMap<String, Vec<Waiter>>,
     pub(crate) changes: broadcast::Sender<SagaRecord>,
@@ -156,14 +163,14 @@ impl Sagas {
     }
 
     /// Returns the number of a new request, under which the machine will reply.
-    pub(crate) fn register(&mut self, waiter: (Waiter, bool)) -> u64 {
+    pub(crate) fn register(&mut self, caller: Asking) -> u64 {
         self.last_request += 1;
-        self.requests.insert(self.last_request, waiter);
+        self.requests.insert(self.last_request, caller);
         self.last_request
     }
 
     pub(crate) fn reply(&mut self, request: u64, reply: Result<SagaRecord, Refusal>) {
-        let Some((waiter, waits)) = self.requests.remove(&request) else {
+        let Some(Asking { waiter, waits }) = self.requests.remove(&request) else {
             return;
         };
         if let Ok(record) = &reply

@@ -5,6 +5,7 @@
 pub(crate) mod archive;
 pub(crate) mod callers;
 pub(crate) mod corruption;
+mod early;
 pub(crate) mod reply;
 pub(crate) mod reply_queue;
 pub(crate) mod send_queue;

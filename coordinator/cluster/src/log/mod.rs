@@ -17,7 +17,8 @@ use crate::store::{self, Fold, Request};
 use crate::{Error, Settings};
 use state::Start;
 pub(crate) use state::{
-    Folded, Mark, Owner, Presence, REWRITING, State, UNFINISHED, Unchecked, WENT_BACK, json,
+    Closure, Cursor, Folded, Owner, Presence, REWRITING, State, UNFINISHED, Unchecked, WENT_BACK, json,
+    moved_to,
 };
 
 /// How much of the log one read asks for.
@@ -61,12 +62,12 @@ impl Request {
         self
     }
 
-    fn appending(mut self, [end, next]: [Mark; 2], batch: Bytes) -> Self {
+    fn appending(mut self, [end, next]: [Cursor; 2], batch: Bytes) -> Self {
         self.batch = Some((end.offset, batch));
         self.is("state:head", &end).put("state:head", &next)
     }
 
-    fn creating(head: Mark) -> Self {
+    fn creating(head: Cursor) -> Self {
         let request = Self {
             creates: true,
             ..Self::default()
@@ -82,7 +83,7 @@ impl Request {
         request.is("state:owner", owner).without("state:closed")
     }
 
-    fn if_unchanged(seen: &State, end: Mark) -> Self {
+    fn if_unchanged(seen: &State, end: Cursor) -> Self {
         let request = Self {
             at: seen.place.clone(),
             revisions: vec![("state:owner", seen.owner_revision)],
@@ -165,7 +166,7 @@ impl Log {
 
     /// Makes an empty log, unless there is one.
     pub(crate) async fn create(&self) -> Result<State, Error> {
-        let request = Request::creating(Mark::beginning(crate::random()?));
+        let request = Request::creating(Cursor::beginning(crate::random()?));
         self.run(request.put("state:start", &Start::at(0, None))).await
     }
 
@@ -173,7 +174,7 @@ impl Log {
     pub(crate) async fn take(
         &self,
         seen: &State,
-        end: Mark,
+        end: Cursor,
         owner: &Owner,
         unchecked: Option<Unchecked>,
     ) -> Result<State, Error> {
@@ -200,9 +201,14 @@ impl Log {
         self.run(request).await
     }
 
-    /// H1: adds a batch between two marks.
-    pub(crate) async fn append(&self, owner: &Owner, marks: [Mark; 2], batch: Bytes) -> Result<State, Error> {
-        self.run(Request::as_owner(owner).appending(marks, batch)).await
+    /// H1: adds a batch between two cursors.
+    pub(crate) async fn append(
+        &self,
+        owner: &Owner,
+        cursors: [Cursor; 2],
+        batch: Bytes,
+    ) -> Result<State, Error> {
+        self.run(Request::as_owner(owner).appending(cursors, batch)).await
     }
 
     /// Rewrites the owner's key: unchanged as a heartbeat, or changed to release the log.
@@ -275,13 +281,13 @@ impl Log {
     }
 
     /// Closes the log under the conditions on which [`Log::take`] takes it.
-    pub(crate) async fn close_at(&self, seen: &State, end: Mark, why: &str) -> Result<State, Error> {
+    pub(crate) async fn close_at(&self, seen: &State, end: Cursor, why: &str) -> Result<State, Error> {
         self.run(Request::if_unchanged(seen, end).put("state:closed", &why))
             .await
     }
 
     /// Makes a log that is closed until [`Log::finish_copy`], unless there is one.
-    pub(crate) async fn begin_copy(&self, head: Mark) -> Result<State, Error> {
+    pub(crate) async fn begin_copy(&self, head: Cursor) -> Result<State, Error> {
         self.run(Request::creating(head).put("state:closed", &UNFINISHED))
             .await
     }
@@ -290,19 +296,19 @@ impl Log {
     pub(crate) async fn append_copy(
         &self,
         closed: &str,
-        marks: [Mark; 2],
+        cursors: [Cursor; 2],
         batch: Bytes,
     ) -> Result<State, Error> {
         self.run(
             Request::default()
                 .is("state:closed", &closed)
-                .appending(marks, batch),
+                .appending(cursors, batch),
         )
         .await
     }
 
     /// Opens the log at `end`. Either all batches were `uploaded` or none.
-    pub(crate) async fn finish_copy(&self, uploaded: Mark, end: Mark) -> Result<State, Error> {
+    pub(crate) async fn finish_copy(&self, uploaded: Cursor, end: Cursor) -> Result<State, Error> {
         let request = Request::default()
             .is("state:closed", &UNFINISHED)
             .is("state:head", &uploaded);
@@ -312,8 +318,8 @@ impl Log {
         self.run(request.delete("state:closed")).await
     }
 
-    /// H14: empties a log that has gone back, and lets it begin again at this mark.
-    pub(crate) async fn begin_rewrite(&self, seen: &State, beginning: Mark) -> Result<State, Error> {
+    /// H14: empties a log that has gone back, and lets it begin again at this cursor.
+    pub(crate) async fn begin_rewrite(&self, seen: &State, beginning: Cursor) -> Result<State, Error> {
         let folded = Folded {
             digest: beginning.digest,
             whole_at: 0,
@@ -338,7 +344,7 @@ impl Log {
 
     pub(crate) async fn finish_rewrite(
         &self,
-        end: Mark,
+        end: Cursor,
         released: &Owner,
         unchecked: &Unchecked,
     ) -> Result<State, Error> {

@@ -2,7 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `state:head` | the end of the log, a [`Mark`] |
+//! | `state:head` | the end of the log, a [`Cursor`] |
 //! | `state:start` | a [`Start`] |
 //! | `state:owner` | an [`Owner`] |
 //! | `state:idle` | nothing; while this key is newer than the owner's, the owner's heartbeat is its [`Pulse`] |
@@ -13,6 +13,8 @@
 //! | `member:ADDRESS` | a [`Presence`] |
 //! | `batch:OFFSET` | an `ImageChanges` |
 
+use std::path::Path;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -22,31 +24,46 @@ use crate::pulse::Pulse;
 use crate::store::{Answer, Change, Place};
 use crate::{Databases, Error};
 
-/// The value of `state:closed` during a move into the store. Requests compare this text, so it must not change.
+/// Why a log is closed. The store has only a sentence for operators, which requests and other versions compare. So these
+/// sentences must never be reworded, and only [`State::closure`] and [`State::has_moved_to`] may look into them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Closure {
+    /// It is being copied into the store.
+    Unfinished,
+    /// PostgreSQL has lost decisions, and an operator must let a replica take the log's place.
+    WentBack,
+    /// After that command, the replica is being written into the store.
+    Rewriting,
+    /// It was moved out, or etcd has lost data. It never opens again.
+    Final,
+}
+
 pub(crate) const UNFINISHED: &str = "`covenant log copy` into it has not finished; run that command again";
-
-/// How the value of `state:closed` begins if PostgreSQL has lost data. It must not change either.
+/// More words may follow these.
 pub(crate) const WENT_BACK: &str = "the log's database has lost decisions";
-
-/// The value of `state:closed` while such a log is written again.
 pub(crate) const REWRITING: &str =
     "the log's database has lost decisions, and `covenant log accept` has not finished";
+
+/// How the sentence begins after a move out of the store.
+pub(crate) fn moved_to(directory: &Path) -> String {
+    format!("it was moved to the directory {} ", directory.display())
+}
 
 const FORMAT: u32 = 1;
 
 /// A store's cost per batch, besides its bytes. Offsets include it, so that they also bound the number of keys.
 const BATCH_OVERHEAD_BYTES: u64 = 512;
 
-/// A position in a log. Equal marks imply equal histories.
+/// A position in a log. Equal cursors imply equal histories.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Mark {
+pub(crate) struct Cursor {
     /// The log's random identity.
     pub(crate) log: u64,
     pub(crate) offset: u64,
     pub(crate) digest: u64,
 }
 
-impl Mark {
+impl Cursor {
     pub(crate) fn beginning(log: u64) -> Self {
         Self {
             log,
@@ -55,7 +72,7 @@ impl Mark {
         }
     }
 
-    /// The mark after this batch. Each batch contains the previous digest, so the digests form a chain.
+    /// The cursor after this batch. Each batch contains the previous digest, so the digests form a chain.
     pub(crate) fn after(self, batch: &[u8]) -> Self {
         let digest = Sha256::digest(batch)[..8]
             .iter()
@@ -93,7 +110,7 @@ pub(crate) struct Presence {
     #[serde(default)]
     pub(crate) process: u64,
     /// The end of what its replica has on disk, including the log's id.
-    pub(crate) durable: Option<Mark>,
+    pub(crate) durable: Option<Cursor>,
     pub(crate) behind_bytes: u64,
     pub(crate) can_take_over: bool,
     /// A sentence about its certificate's expiry, if that is soon.
@@ -157,7 +174,7 @@ pub(crate) struct Unchecked {
 pub(crate) struct State {
     pub(crate) revision: i64,
     /// `None`: there is no log.
-    pub(crate) head: Option<Mark>,
+    pub(crate) head: Option<Cursor>,
     pub(crate) start: u64,
     pub(crate) folded: Option<Folded>,
     /// Where PostgreSQL has the log now.
@@ -189,15 +206,28 @@ impl State {
             .change_since(self.owner.as_ref()?.place.as_ref()?)
     }
 
-    /// H14: whether the log is closed until an operator lets a replica take its place.
-    pub(crate) fn has_gone_back(&self) -> bool {
-        self.closed.as_ref().is_some_and(|why| why.starts_with(WENT_BACK))
+    pub(crate) fn closure(&self) -> Option<Closure> {
+        Some(match self.closed.as_deref()? {
+            UNFINISHED => Closure::Unfinished,
+            REWRITING => Closure::Rewriting,
+            why if why.starts_with(WENT_BACK) => Closure::WentBack,
+            _ => Closure::Final,
+        })
     }
 
-    /// The mark at the start of a log that is whole from there.
-    pub(crate) fn beginning(&self) -> Mark {
+    /// Whether the log is closed until a replica has taken its place (H14).
+    pub(crate) fn has_gone_back(&self) -> bool {
+        matches!(self.closure(), Some(Closure::WentBack | Closure::Rewriting))
+    }
+
+    pub(crate) fn has_moved_to(&self, directory: &Path) -> bool {
+        (self.closed.as_ref()).is_some_and(|why| why.starts_with(&moved_to(directory)))
+    }
+
+    /// The cursor at the start of a log that is whole from there.
+    pub(crate) fn beginning(&self) -> Cursor {
         let log = self.head.map_or(0, |head| head.log);
-        Mark {
+        Cursor {
             log,
             offset: self.start,
             digest: self.folded.map_or(log, |folded| folded.digest),

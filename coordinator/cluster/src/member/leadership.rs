@@ -13,7 +13,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::{LEAVE_TIMEOUT, Member, Task};
-use crate::log::{Mark, Owner, State, Unchecked};
+use crate::log::{Cursor, Owner, State, Unchecked};
 use crate::replica::{audit_once, stored, without_position};
 use crate::{Error, lock};
 
@@ -45,7 +45,7 @@ pub struct Tenure {
 }
 
 struct Pending {
-    after: Mark,
+    after: Cursor,
     changes: Vec<ImageChange>,
     bytes: usize,
 }
@@ -54,7 +54,7 @@ impl Tenure {
     pub(crate) fn begin(
         member: &Arc<Member>,
         owner: Owner,
-        end: Mark,
+        end: Cursor,
         sent: Instant,
         unchecked: Option<Unchecked>,
     ) -> Arc<Self> {
@@ -222,7 +222,7 @@ impl Tenure {
         &self,
         transaction: impl Fn() -> F,
     ) -> Option<State> {
-        let known = self.member.replica.mark().map_or(0, |mark| mark.offset);
+        let known = self.member.replica.cursor().map_or(0, |cursor| cursor.offset);
         let began = Instant::now();
         let answered = async {
             loop {
@@ -276,21 +276,21 @@ impl Tenure {
             changes: std::mem::take(&mut pending.changes),
         };
         let batch = Bytes::from(changes.encode_to_vec());
-        let marks = [pending.after, pending.after.after(&batch)];
+        let cursors = [pending.after, pending.after.after(&batch)];
         let append = async move {
-            this.insist(|| this.member.log.append(&this.owner, marks, batch.clone()))
+            this.insist(|| this.member.log.append(&this.owner, cursors, batch.clone()))
                 .await
         };
         let appended = self.member.log.runtime.spawn(append);
         // Force the previous batch to disk while the store commits this one.
         replica.force().map_err(on_disk)?;
         let state = self.member.wait(appended).ok().flatten();
-        if state.and_then(|state| state.head) != Some(marks[1]) {
+        if state.and_then(|state| state.head) != Some(cursors[1]) {
             self.end("the log does not end with its batch");
             return Err(over());
         }
-        (pending.after, pending.bytes) = (marks[1], 0);
-        replica.advance(marks, &changes).map_err(on_disk)
+        (pending.after, pending.bytes) = (cursors[1], 0);
+        replica.advance(cursors, &changes).map_err(on_disk)
     }
 }
 

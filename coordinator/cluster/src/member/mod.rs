@@ -88,7 +88,7 @@ impl Member {
         };
         let (log, replica) = (Log::new(settings)?, replica()?);
         Ok(Self {
-            is_new: replica.mark().is_none().into(),
+            is_new: replica.cursor().is_none().into(),
             log,
             replica,
             settings: settings.clone(),

@@ -13,7 +13,8 @@ use crate::route::{Answer, Nothing, Route};
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(
-            (Method::GET, "/v1/accounts"),
+            Method::GET,
+            "/v1/accounts",
             "/covenant.ledger.v1.LedgerService/ListAccounts",
             accounts,
         )
@@ -21,7 +22,8 @@ pub(super) fn routes() -> Vec<Route> {
         .gives(&[(200, "One page.")])
         .with_pages(),
         Route::new(
-            (Method::GET, "/v1/accounts/{account}/entries"),
+            Method::GET,
+            "/v1/accounts/{account}/entries",
             "/covenant.ledger.v1.LedgerService/ListEntries",
             entries,
         )

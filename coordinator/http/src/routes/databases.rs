@@ -15,7 +15,8 @@ use crate::route::{Answer, Nothing, Route};
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(
-            (Method::GET, "/v1/databases/{name}"),
+            Method::GET,
+            "/v1/databases/{name}",
             "/covenant.v1.DatabaseService/GetDatabase",
             get,
         )
@@ -25,7 +26,8 @@ pub(super) fn routes() -> Vec<Route> {
         )
         .gives(&[(200, "The database.")]),
         Route::new(
-            (Method::POST, "/v1/transactions/{id}/release"),
+            Method::POST,
+            "/v1/transactions/{id}/release",
             "/covenant.v1.DatabaseService/ReleaseBranches",
             release,
         )

@@ -18,15 +18,15 @@ const SUBSCRIBE: &str = "/covenant.v1.EventService/Subscribe";
 pub(super) fn routes() -> Vec<Route> {
     let events = [(200, "The next events. There may be none.")];
     vec![
-        Route::new((Method::GET, "/v1/events"), SUBSCRIBE, |call, query, _: Nothing| read(call, query))
+        Route::new(Method::GET, "/v1/events", SUBSCRIBE, |call, query, _: Nothing| read(call, query))
             .named("read_events", "Reads events after a position. The coordinator stores nothing about the reader.")
             .gives(&events).with_pages(),
         // A read creates the consumer and ends its earlier subscription, so it is not a GET.
-        Route::new((Method::POST, "/v1/consumers/{name}/read"), SUBSCRIBE, |call, query, _: Nothing| read(call, query))
+        Route::new(Method::POST, "/v1/consumers/{name}/read", SUBSCRIBE, |call, query, _: Nothing| read(call, query))
             .named("consume_events", "Reads the events that a consumer has not acknowledged. A new name creates a consumer. Only its latest read can be acknowledged.")
             .gives(&events)
             .with_pages(),
-        Route::new((Method::POST, "/v1/consumers/{name}/acknowledge"), "/covenant.v1.EventService/Acknowledge", acknowledge)
+        Route::new(Method::POST, "/v1/consumers/{name}/acknowledge", "/covenant.v1.EventService/Acknowledge", acknowledge)
             .named("acknowledge_events", "Moves a consumer's position forward.")
             .gives(&[(200, "The position is on disk.")]),
     ]

@@ -15,7 +15,8 @@ use crate::route::{Answer, Nothing, Route};
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(
-            (Method::POST, "/v1/holds"),
+            Method::POST,
+            "/v1/holds",
             "/covenant.v1.SnapshotService/HoldCommits",
             hold,
         )
@@ -28,7 +29,8 @@ pub(super) fn routes() -> Vec<Route> {
             "The databases have every commit that was decided. Open the snapshots now.",
         )]),
         Route::new(
-            (Method::POST, "/v1/holds/{id}/release"),
+            Method::POST,
+            "/v1/holds/{id}/release",
             "/covenant.v1.SnapshotService/ReleaseCommits",
             release,
         )

@@ -27,25 +27,25 @@ const ENDS: [(u16, &str); 3] = [
 pub(super) fn routes() -> Vec<Route> {
     let one = "/v1/sagas/{id}";
     vec![
-        Route::new((Method::PUT, one), "/covenant.v1.SagaService/StartSaga", start)
+        Route::new(Method::PUT, one, "/covenant.v1.SagaService/StartSaga", start)
             .named("start_saga", "Starts a saga. A repeat with the same definition and `created` returns its current state.")
             .gives(&ENDS)
             .gives(&[(201, "The saga is on disk and has not ended. It may be STUCK.")]),
-        Route::new((Method::PUT, "/v1/sagas/{id}/by-name"), "/covenant.v1.DefinitionService/StartStoredSaga", start_by_name)
+        Route::new(Method::PUT, "/v1/sagas/{id}/by-name", "/covenant.v1.DefinitionService/StartStoredSaga", start_by_name)
             .named("start_saga_by_name", "Starts a saga from a stored definition. A repeat with the same inputs and `created` returns its current state.")
             .gives(&ENDS)
             .gives(&[(201, "The saga is on disk and has not ended. It may be STUCK.")]),
-        Route::new((Method::GET, one), "/covenant.v1.SagaService/GetSaga", get)
+        Route::new(Method::GET, one, "/covenant.v1.SagaService/GetSaga", get)
             .named("get_saga", "Returns a saga's current state.")
             .gives(&ENDS)
             .gives(&[(202, "The saga has not ended. It may be STUCK.")]).with_pages(),
-        Route::new((Method::POST, "/v1/sagas/{id}/cancel"), "/covenant.v1.SagaService/CancelSaga", cancel)
+        Route::new(Method::POST, "/v1/sagas/{id}/cancel", "/covenant.v1.SagaService/CancelSaga", cancel)
             .named("cancel_saga", "Makes a saga compensate its steps. It is refused once the pivot may have taken effect.")
             .gives(&[(200, "The saga is cancelled. It may still be compensating.")]),
-        Route::new((Method::GET, "/v1/sagas"), "/covenant.v1.SagaService/ListSagas", list)
+        Route::new(Method::GET, "/v1/sagas", "/covenant.v1.SagaService/ListSagas", list)
             .named("list_sagas", "Lists open sagas sorted by id, and then ended ones, latest first.")
             .gives(&[(200, "One page.")]).with_pages(),
-        Route::new((Method::PUT, "/v1/actions/{key}"), "/covenant.v1.ActionService/CompleteAction", complete)
+        Route::new(Method::PUT, "/v1/actions/{key}", "/covenant.v1.ActionService/CompleteAction", complete)
             .named("complete_action", "Completes an action that its service accepted. The key is like order-7/2/do. It is safe to repeat.")
             .gives(&[(200, "The completion is on disk.")]),
     ]

@@ -14,14 +14,16 @@ use crate::route::{Answer, Nothing, Route};
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(
-            (Method::GET, "/v1/status"),
+            Method::GET,
+            "/v1/status",
             "/covenant.v1.OperatorService/GetStatus",
             status,
         )
         .named("get_status", "Says whether anything needs an operator.")
         .gives(&[(200, "The status, also if something needs an operator.")]),
         Route::new(
-            (Method::GET, "/v1/participants"),
+            Method::GET,
+            "/v1/participants",
             "/covenant.v1.OperatorService/ListParticipants",
             participants,
         )
@@ -32,7 +34,8 @@ pub(super) fn routes() -> Vec<Route> {
         .gives(&[(200, "One page.")])
         .with_pages(),
         Route::new(
-            (Method::GET, "/v1/transactions/{id}/timeline"),
+            Method::GET,
+            "/v1/transactions/{id}/timeline",
             "/covenant.v1.OperatorService/DescribeTransaction",
             timeline,
         )

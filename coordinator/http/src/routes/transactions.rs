@@ -37,14 +37,15 @@ const OUTCOMES: [(u16, &str); 4] = [
 pub(super) fn routes() -> Vec<Route> {
     let one = "/v1/transactions/{id}";
     vec![
-        Route::new((Method::PUT, one), "/covenant.v1.TransactionService/Execute", run)
+        Route::new(Method::PUT, one, "/covenant.v1.TransactionService/Execute", run)
             .named(
                 "run_transaction",
                 "Runs a transaction. A repeat with the same content and `created` changes nothing.",
             )
             .gives(&OUTCOMES),
         Route::new(
-            (Method::GET, one),
+            Method::GET,
+            one,
             "/covenant.v1.TransactionService/GetTransaction",
             get,
         )
@@ -55,7 +56,8 @@ pub(super) fn routes() -> Vec<Route> {
         .gives(&OUTCOMES)
         .gives(&[NOT_FOUND]),
         Route::new(
-            (Method::POST, "/v1/transactions/{id}/abort"),
+            Method::POST,
+            "/v1/transactions/{id}/abort",
             "/covenant.v1.TransactionService/AbortTransaction",
             abort,
         )
@@ -74,7 +76,8 @@ pub(super) fn routes() -> Vec<Route> {
             (409, "Too late: it is COMMITTED."),
         ]),
         Route::new(
-            (Method::GET, "/v1/transactions"),
+            Method::GET,
+            "/v1/transactions",
             "/covenant.v1.TransactionService/ListTransactions",
             list,
         )

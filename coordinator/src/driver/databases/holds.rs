@@ -6,18 +6,13 @@ use covenant_rules::{Millis, Name};
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
-use crate::databases::{Stamper, State, word};
+use crate::databases::not_whole;
 use crate::driver::{Driver, Handle};
 use crate::refusal;
 
 pub(crate) fn hold_broken(why: &str) -> Status {
     let why = format!("the hold on commits did not last, so there is no snapshot: {why}");
     refusal::new(Code::FailedPrecondition, "HOLD_BROKEN", why)
-}
-
-pub(crate) fn not_whole(why: &str) -> Status {
-    let why = format!("a snapshot could show a part of a transaction: {why}");
-    refusal::new(Code::FailedPrecondition, "SNAPSHOT_NOT_WHOLE", why)
 }
 
 fn refused(why: NoHold) -> Status {
@@ -54,69 +49,13 @@ impl Handle {
 }
 
 impl Driver {
-    /// The streams of these databases' agents, if nothing is known that would tear a snapshot of them.
-    pub(crate) fn stampers(&self, names: &[Name]) -> Result<Vec<(Name, Stamper)>, Status> {
-        let stamper = |name: &Name| {
-            self.check_whole(name)?;
-            let open = self
-                .databases
-                .holds
-                .stampers
-                .get(name)
-                .filter(|one| !one.is_closed());
-            let why = match (open, self.databases.agents.report(name)) {
-                _ if !self.is_connected(name) => self
-                    .database_problem(name)
-                    .unwrap_or("its agent is not connected"),
-                (Some(open), Some(_)) => return Ok((name.clone(), open.clone())),
-                _ => "it is no database, or its agent is starting or is older than 0.1.4",
-            };
-            let why = format!("{name} cannot be part of a snapshot now: {why}");
-            Err(refusal::with_values(
-                Code::Unavailable,
-                "DATABASE_UNAVAILABLE",
-                why,
-                &[("database", name)],
-            ))
-        };
-        names.iter().map(stamper).collect()
-    }
-
-    fn check_whole(&self, name: &Name) -> Result<(), Status> {
-        if self.machine.is_resource(name) {
-            let why = format!(
-                "{name} is an XA resource, and only a database with an agent can be part of a snapshot"
-            );
-            return Err(refusal::invalid("databases", why));
-        }
-        if self.identity(name).is_none() {
-            return Err(self.databases.agents.unknown(name));
-        }
-        if self.feed.losses.casts_doubt_on(name) {
-            return Err(not_whole(&format!(
-                "{name} may lack commits; settle what `covenant reconcile` lists"
-            )));
-        }
-        let reported = self.databases.agents.report(name).into_iter();
-        let mut states = reported
-            .flat_map(|report| &report.branches)
-            .map(|one| one.state());
-        match states.find(|state| matches!(state, State::Unexplained | State::Mismatch | State::Lost)) {
-            Some(state) => Err(not_whole(&format!(
-                "{name} has a branch that is {}; see `covenant branch list`",
-                word(state)
-            ))),
-            None => Ok(()),
-        }
-    }
-
     /// Whether a hold could begin now. `false` says that it must wait for its turn.
     pub(crate) fn may_hold(&self, names: &[Name]) -> Result<bool, Status> {
         self.check_takes_work()?;
         match self.machine.may_hold(self.clock.now(), names) {
             Err(NoHold::Busy) => Ok(false),
             // The agents' reports say more about a database that is away.
-            Ok(()) | Err(NoHold::Away(_)) => self.stampers(names).map(|_| true),
+            Ok(()) | Err(NoHold::Away(_)) => self.roster().stampers(names).map(|_| true),
             Err(why) => Err(refused(why)),
         }
     }

@@ -1,7 +1,7 @@
 //! Gives the machine for losses its facts, and carries out what it returns. It decides nothing.
 
 use covenant_agent::xa::{Tag, XaId};
-use covenant_losses::{Archive, Facts, KeyRefusal, LossMachine, LossRecord, LostKey};
+use covenant_losses::{Archive, Facts, KeyRefusal, LossMachine, LostKey};
 use covenant_rules::coordinator::Execute;
 use covenant_rules::{AbortReason, Floor, Lineage, Name, NoReason, TransactionId, Xid};
 use tonic::{Code, Status};
@@ -45,18 +45,6 @@ impl Driver {
         let result = step(&mut machine, self);
         self.databases.losses = machine;
         result
-    }
-
-    /// Appends a change of the list, with its entry for the audit if an operator settles the loss.
-    pub(crate) fn change_loss(&mut self, mut record: LossRecord, audit: Option<Vec<u8>>) {
-        let lsn = self.reserve_lsn();
-        if audit.is_some() {
-            record.settled_at = lsn;
-        }
-        self.feed.change_loss(lsn, record, &mut self.storage.records);
-        if let Some(entry) = audit {
-            self.storage.records.keep(entry);
-        }
     }
 
     /// Completes when the list is durable, including the changes of earlier calls that have not waited for that.

@@ -1,10 +1,8 @@
 //! Answers the scans of XA resources by the rules X1 and X4 to X9, and turns them into reports for operators.
 
-use std::time::Duration;
-
 use covenant_agent::scan::{self, Instruction, Listed, Question};
 use covenant_agent::xa::{RESOURCE_SERVER, Tag, XaId};
-use covenant_agent::{Undecided, Verdict};
+use covenant_agent::{ServerKind, Undecided, Verdict};
 use covenant_losses::Scan;
 use covenant_rules::coordinator::{Refusal, ResourceDecided, ResourceEvent, View};
 use covenant_rules::{Decision, Heuristic, Name};
@@ -13,8 +11,8 @@ use tonic::{Code, Status};
 
 use crate::clock::{timestamp, unix_millis};
 use crate::databases::{
-    Database, DatabaseBranch, ListedBranch, MAX_REPORTED_BRANCHES, Report, Resource, ScanResourceResponse,
-    State, heuristic_of, is_prepared,
+    Database, DatabaseBranch, ListedBranch, MAX_REPORTED_BRANCHES, Report, Resource, SCAN_FAILED,
+    ScanResourceResponse, State, heuristic_of, is_prepared,
 };
 use crate::driver::{Driver, Pending};
 use crate::refusal;
@@ -29,22 +27,6 @@ pub(crate) struct Scanned<Answer> {
 }
 
 impl Driver {
-    pub(crate) fn resource(&self, name: &Name) -> Option<&Resource> {
-        let found = self.databases.resources.get(name);
-        found.filter(|_| self.machine.is_resource(name))
-    }
-
-    pub(crate) fn is_scanned(&self, name: &Name) -> bool {
-        self.resource(name).is_some_and(Resource::is_scanned)
-    }
-
-    /// For how long some resource manager with this name has not been scanned, and its address if there are several.
-    pub(crate) fn unscanned(&self, name: &Name) -> Option<(Duration, Option<&str>)> {
-        let all = (self.resource(name)?.unscanned_for(), None);
-        let one = self.databases.losses.scans.neglected(name, self.clock.now());
-        Some(one.map_or(all, |(address, age)| (Duration::from_millis(age), Some(address))))
-    }
-
     pub(crate) fn resource_mut(&mut self, name: &Name) -> Option<&mut Resource> {
         let found = self.databases.resources.get_mut(name);
         found.filter(|_| self.machine.is_resource(name))
@@ -61,14 +43,14 @@ impl Driver {
         if !self.machine.is_serving() {
             return Err(refusal::by_machine(Refusal::Recovering));
         }
-        if self.resource(name).is_some() {
+        if self.roster().resource(name).is_some() {
             return Ok(());
         }
         let has_agent = self
             .databases
             .agents
             .report(name)
-            .is_some_and(|one| one.summary.server != RESOURCE_SERVER);
+            .is_some_and(|one| ServerKind::of(&one.summary.server) != ServerKind::Resource);
         if !has_agent {
             self.databases.agents.check_room(name)?;
             self.step_resource(ResourceEvent::Register(name.clone()));
@@ -99,8 +81,8 @@ impl Driver {
 
     /// One replica's failure says nothing about the resource while another one can scan it.
     pub(crate) fn scan_failed(&mut self, name: &Name, problem: &str) {
-        if self.resource(name).is_some_and(|one| !one.is_scanned()) {
-            let problem = format!("a replica cannot list its branches: {problem}");
+        if self.roster().resource(name).is_some_and(|one| !one.is_scanned()) {
+            let problem = format!("{SCAN_FAILED}: {problem}");
             self.databases.agents.set_problem(name, problem);
         }
     }
@@ -118,9 +100,14 @@ impl Driver {
         let read = Vec::from_iter(given.iter().map(read));
         let own = Vec::from_iter(read.iter().flatten().cloned());
         let seen = &mut self.databases.resources.entry(name.clone()).or_default().seen;
-        let known = (seen, &self.databases.abandoned);
-        let times = (unix_millis(), self.clock.now());
-        let mut questions = scan::questions((&self.machine, name), known, &own, times).into_iter();
+        let arrival = scan::Arrival {
+            machine: &self.machine,
+            name,
+            abandoned: &self.databases.abandoned,
+            now: unix_millis(),
+            uptime: self.clock.now(),
+        };
+        let mut questions = arrival.questions(seen, &own).into_iter();
         let ask = |(given, listed): (ListedBranch, Option<Listed>)| {
             let listed = listed.and_then(|listed| Some((listed, questions.next()?)));
             let answer = listed
@@ -147,7 +134,7 @@ impl Driver {
         all: Vec<Scanned<Reported>>,
     ) -> ScanResourceResponse {
         let (mut response, mut branches) = (ScanResourceResponse::default(), Vec::new());
-        if self.resource(name).is_none() {
+        if self.roster().resource(name).is_none() {
             return response;
         }
         for one in all {
@@ -212,9 +199,9 @@ impl Driver {
             None => (State::Prepared, String::new()),
             Some(Err(refusal)) => (State::Stuck, refusal.message().to_owned()),
             Some(Ok(Reported { view, .. })) => {
-                instruction = scan::instruction((&self.machine, name), listed, view);
+                instruction = scan::instruct(&self.machine, name, listed, view);
                 if let Instruction::Record(what, due) = instruction {
-                    self.record_decided(name, view, (what, due));
+                    self.record_decided(name, view, what, due);
                 }
                 let verdict = Verdict::of_listed(branch, view, name);
                 describe(verdict, branch.log == self.machine.lineage(), &one.given)
@@ -225,7 +212,7 @@ impl Driver {
         (shown, instruction)
     }
 
-    fn record_decided(&mut self, name: &Name, view: &View, (what, due): (Heuristic, Decision)) {
+    fn record_decided(&mut self, name: &Name, view: &View, what: Heuristic, due: Decision) {
         let Some(xid) = view.xid else { return };
         if let Ok(known) = self.check_lookup(self.transactions.archive.by_xid(xid)) {
             self.step_resource(ResourceEvent::Decided(ResourceDecided {

@@ -2,55 +2,13 @@
 
 use covenant_agent::{BranchId, may_fence};
 use covenant_rules::coordinator::{State, View};
-use covenant_rules::{AbortReason, Lineage, Name, TransactionId, Xid};
-use tokio::time::Instant;
+use covenant_rules::{AbortReason, Name, TransactionId, Xid};
 use tonic::Status;
 
-use crate::databases::Report;
 use crate::driver::{Driver, Pending};
 use crate::transactions::reply::Reported;
 
 impl Driver {
-    /// The lineage that holds this name, which for an agent is its database's identity. It need not be connected.
-    pub(crate) fn identity(&self, name: &Name) -> Option<Lineage> {
-        let lineage = self.machine.participant(name)?.lineage;
-        (lineage != Lineage::NOBODY).then_some(lineage)
-    }
-
-    /// Whether the holder of this name has a session, and so can vote.
-    pub(crate) fn is_connected(&self, name: &Name) -> bool {
-        let holder = self.identity(name);
-        holder.is_some_and(|lineage| self.machine.is_joined(name, lineage))
-    }
-
-    /// Whether a database's agent has a session, or some replica scans an XA resource.
-    pub(crate) fn is_attended(&self, name: &Name) -> bool {
-        self.is_connected(name) || self.is_scanned(name)
-    }
-
-    /// Whether this database's agent has a session, and has reported that it has no problem.
-    fn is_well(&self, name: &Name) -> bool {
-        let has_no_problem = |report: &Report| report.summary.problem.is_empty();
-        self.is_connected(name) && self.databases.agents.report(name).is_some_and(has_no_problem)
-    }
-
-    /// Why transactions cannot commit in this database, if that is known.
-    pub(crate) fn database_problem(&self, name: &Name) -> Option<&str> {
-        let reported = self
-            .databases
-            .agents
-            .report(name)
-            .map(|report| &*report.summary.problem);
-        let failing = || self.operators.tally.failures.of_database(name, Instant::now());
-        reported.filter(|problem| !problem.is_empty()).or_else(failing)
-    }
-
-    pub(in crate::driver) fn drop_explained_failures(&mut self) {
-        let mut failures = std::mem::take(&mut self.operators.tally.failures);
-        failures.retain(|name| self.is_well(name));
-        self.operators.tally.failures = failures;
-    }
-
     /// The current state of a branch's transaction.
     pub(crate) fn transaction_of(&mut self, branch: &BranchId) -> Result<Reported, Status> {
         self.get(branch.transaction_id.clone(), Some(branch.created))

@@ -1,6 +1,5 @@
-//! Takes checkpoints while the loop runs, and ends the loop.
+//! Ends the loop.
 
-mod checkpoints;
 pub(super) mod stopping;
 
 use std::sync::Arc;

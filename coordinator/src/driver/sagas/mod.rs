@@ -16,18 +16,19 @@ use tokio::time::Instant;
 use super::Driver;
 use crate::clock::unix_millis;
 use crate::operators::Line;
-use crate::sagas::{self, Waiter};
+use crate::sagas::{self, Asking};
 
 impl Driver {
     /// Gives a request to the machine at once. `audit` is written with the record that it causes.
     pub(crate) fn ask_saga(
         &mut self,
-        (id, ended): (SagaId, Option<SagaRecord>),
+        id: SagaId,
+        ended: Option<SagaRecord>,
         ask: Ask,
-        waiter: (Waiter, bool),
+        caller: Asking,
         audit: Option<Vec<u8>>,
     ) {
-        let request = self.sagas.register(waiter);
+        let request = self.sagas.register(caller);
         self.storage.audit_entry = audit;
         self.step_sagas(Event::Request {
             request,
@@ -56,13 +57,13 @@ impl Driver {
                 .journal
                 .use_format(covenant_journal::FORMAT_WITH_SAGAS),
         }
-        self.sagas.recovered_at = self.reserve_lsn();
+        self.sagas.recovered_at = self.appender().reserve_lsn();
         sagas::push_barrier(&mut self.storage.records, name, barrier);
     }
 
     /// Appends a record of a stored definition, which `push` adds, with its entry for the audit.
     pub(crate) fn append_definition(&mut self, push: impl FnOnce(&mut Records), audit: Vec<u8>) {
-        let lsn = self.reserve_lsn();
+        let lsn = self.appender().reserve_lsn();
         (self.sagas.recovered_at, self.sagas.definitions.changed_at) = (lsn, lsn);
         self.storage
             .journal
@@ -76,7 +77,7 @@ impl Driver {
         if !self.machine.is_serving() {
             return;
         }
-        if self.is_unchecked() {
+        if self.cold_start.is_unchecked() {
             self.sagas.pause();
         }
         let recovery = self
@@ -87,10 +88,10 @@ impl Driver {
         self.take_saga_events();
         if is_first {
             // There may be no participant to ask.
-            self.end_cold_start_if_asked();
+            self.cold_start.end_if_asked(&self.machine);
         }
         // Only now, because one of those events may have said that the history is lost.
-        if self.sagas.machine.has_paused() && (!self.is_unchecked() || self.machine.is_suspect()) {
+        if self.sagas.machine.has_paused() && (!self.cold_start.is_unchecked() || self.machine.is_suspect()) {
             let effects = self.sagas.machine.resume(unix_millis());
             self.perform_for_sagas(effects);
             self.take_saga_events();
@@ -143,7 +144,7 @@ impl Driver {
         for effect in effects {
             match effect {
                 Effect::Append { record, force } => {
-                    let lsn = self.reserve_lsn();
+                    let lsn = self.appender().reserve_lsn();
                     self.storage.journal.use_format(sagas::format_of(&record));
                     self.lifecycle.crash.before_saga(lsn, &record);
                     self.sagas.appended.push_back(lsn);

@@ -20,12 +20,20 @@ impl Driver {
         match input {
             FromSession::Joined(joined) => {
                 let (mut hello, state) = *joined;
-                let asked = (self.is_unchecked() && self.machine.is_serving()).then(|| hello.name.clone());
-                asked.iter().for_each(|name| self.before_hello(name));
+                let asked =
+                    (self.cold_start.is_unchecked() && self.machine.is_serving()).then(|| hello.name.clone());
+                if let Some(name) = &asked {
+                    self.cold_start.before_hello(name);
+                    // What this start has appended must not hide the position of any participant (A13).
+                    self.databases.losses.lost_tail.note_agent(&self.machine, name);
+                }
                 self.databases.losses.lost_tail.expose(&self.machine, &mut hello);
                 self.sessions.open.insert(session, state);
                 self.step(Event::Joined { session, hello });
-                asked.iter().for_each(|name| self.after_hello(name));
+                if let Some(name) = &asked {
+                    self.databases.losses.lost_tail.forget_unexplained_proof(name);
+                    self.cold_start.after_hello(&self.machine, name);
+                }
             }
             FromSession::Frame(messages, released) => {
                 self.read_clocks();
@@ -38,8 +46,10 @@ impl Driver {
                         return;
                     }
                 }
-                for xid in &released {
-                    self.note_visible(session, *xid);
+                if let Some(agent) = self.sessions.open.get(&session) {
+                    for xid in &released {
+                        self.transactions.note_visible(&self.machine, agent, *xid);
+                    }
                 }
                 self.confirm_aborts(session, released);
             }
@@ -58,7 +68,10 @@ impl Driver {
         if let Some(xid) = self.machine.wants_archive(&message) {
             known = self.check_lookup(self.transactions.archive.by_xid(xid))?;
             // The participant asks again.
-            if known.is_none() && matches!(message, ToCoordinator::Inquire(_)) && self.may_have_lost(xid) {
+            if known.is_none()
+                && matches!(message, ToCoordinator::Inquire(_))
+                && self.cold_start.may_have_lost(&self.machine, xid)
+            {
                 return Ok(());
             }
             if known.is_none()
@@ -91,7 +104,7 @@ impl Driver {
             known,
         });
         if let Some(xid) = acknowledged {
-            self.answer_if_visible(xid);
+            self.transactions.answer_if_visible(&self.machine, xid);
         }
         Ok(())
     }

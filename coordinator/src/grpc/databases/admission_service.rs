@@ -5,7 +5,8 @@ use covenant_agent::progress::MAX_RELEASED;
 use covenant_agent::xa::{Tag, XaId};
 use covenant_codec::ids;
 use covenant_losses::{
-    Evidence, LossRecord, MAX_DATABASES, MAX_OTHER_BRANCHES, MAX_OTHER_LOGS, Remains, partners,
+    Evidence, Kind, LogsReport, LossRecord, MAX_DATABASES, MAX_OTHER_BRANCHES, MAX_OTHER_LOGS, Remains,
+    partners,
 };
 use covenant_net::Peer;
 use covenant_proto::v1::admission_service_server::AdmissionService;
@@ -28,7 +29,7 @@ impl AdmissionService for AdmissionApi {
         let name = agent(&Peer::of(&request), &request.get_ref().database)?;
         let describe = move |driver: &mut Driver| {
             Ok(GetHolderResponse {
-                identity: driver.identity(&name).map(ids::lineage),
+                identity: driver.roster().identity(&name).map(ids::lineage),
                 incarnation: driver
                     .machine
                     .highest_start(&name)
@@ -42,7 +43,7 @@ impl AdmissionService for AdmissionApi {
         &self,
         request: Request<ReportOtherLogsRequest>,
     ) -> Rpc<ReportOtherLogsResponse> {
-        self.compare(Peer::of(&request), request.into_inner(), None)
+        self.compare(Peer::of(&request), request.into_inner(), None, Vec::new())
             .await?;
         Ok(Response::new(ReportOtherLogsResponse {}))
     }
@@ -57,27 +58,17 @@ impl EvidenceService for AdmissionApi {
             let why = format!("give one for each log, with at most {MAX_DATABASES} partners");
             return Err(invalid("evidence", why));
         }
-        let given = given.into_iter().map(evidence).collect();
-        let answer = self
-            .compare(
-                peer,
-                report,
-                Some((ids::from_lineage(request.log.unwrap_or_default()), given)),
-            )
-            .await?;
-        Ok(Response::new(answer))
+        let joining = Some(ids::from_lineage(request.log.unwrap_or_default()));
+        self.compare(peer, report, joining, given)
+            .await
+            .map(Response::new)
     }
 
     async fn release_proofs(&self, request: Request<ReleaseProofsRequest>) -> Rpc<ReleaseProofsResponse> {
         let name = agent(&Peer::of(&request), &request.get_ref().database)?;
-        let (
-            ReleaseProofsRequest {
-                low_water, xa_ids, ..
-            },
-            tag,
-        ) = (request.into_inner(), Tag::of(name.as_str()));
+        let (request, tag) = (request.into_inner(), Tag::of(name.as_str()));
         let read = |text: &String| Some(XaId::parse(text).filter(|id| id.tag == tag)?.branch);
-        let branches: Option<Vec<_>> = xa_ids.iter().map(read).collect();
+        let branches: Option<Vec<_>> = request.xa_ids.iter().map(read).collect();
         let wrong = || {
             invalid(
                 "xa_ids",
@@ -88,7 +79,10 @@ impl EvidenceService for AdmissionApi {
             .filter(|all| all.len() <= MAX_RELEASED)
             .ok_or_else(wrong)?;
         let judge = move |driver: &mut Driver| {
-            let (mut proofs, mark) = (Vec::new(), low_water.map(ids::from_floor).unwrap_or_default());
+            let (mut proofs, mark) = (
+                Vec::new(),
+                request.low_water.map(ids::from_floor).unwrap_or_default(),
+            );
             for branch in branches {
                 let view = driver.retained(&branch.transaction_id)?;
                 proofs.push((branch, view));
@@ -105,24 +99,31 @@ impl AdmissionApi {
         &self,
         peer: Peer,
         report: ReportOtherLogsRequest,
-        evidence: Option<(rules::Lineage, Vec<Evidence>)>,
+        joining: Option<rules::Lineage>,
+        given: Vec<LogEvidence>,
     ) -> Result<CompareLogsResponse, Status> {
-        let ReportOtherLogsRequest {
-            database,
-            logs,
-            first,
-        } = report;
-        let name = agent(&peer, &database)?;
+        let (name, logs) = (agent(&peer, &report.database)?, report.logs);
         let branches: usize = logs.iter().map(|one| one.proven.len() + one.prepared.len()).sum();
         if logs.len() > MAX_OTHER_LOGS || branches > MAX_OTHER_BRANCHES {
             let why = format!("give at most {MAX_OTHER_LOGS} logs and {MAX_OTHER_BRANCHES} XA ids");
             return Err(invalid("logs", why));
         }
-        let reported = (logs.into_iter().map(remains).collect::<Result<_, _>>()?, evidence);
+        let logs: Vec<_> = logs.into_iter().map(remains).collect::<Result<_, _>>()?;
+        let evidence = logs
+            .iter()
+            .zip(given)
+            .map(|((log, _), one)| (*log, evidence(one)))
+            .collect();
+        let report = LogsReport {
+            logs,
+            evidence,
+            joining,
+            is_first: report.first,
+        };
         let take = move |driver: &mut Driver| {
-            driver.expect_proofs(&name);
-            let records = driver
-                .step_losses(|losses, driver| losses.other_logs(driver.facts(), &name, reported, first));
+            driver.cold_start.expect_proofs(&driver.machine, &name);
+            let records =
+                driver.step_losses(|losses, driver| losses.compare_logs(driver.facts(), &name, report));
             let records = records
                 .ok_or_else(|| Status::unavailable("the log was replaced since the agent asked for it"))?;
             records.into_iter().for_each(|record| write(driver, record));
@@ -166,12 +167,19 @@ fn evidence(one: LogEvidence) -> Evidence {
 }
 
 fn write(driver: &mut Driver, record: LossRecord) {
-    // A span stands for the transactions that are listed beside it.
-    let is_news = |loss: &&Loss| !record.settled && !record.withdrawn && loss.id.contains('-');
-    match record.loss.as_ref().filter(is_news) {
-        Some(loss) if loss.database.is_empty() => tracing::error!(code = "LOG_REPLACED", "{}", loss.detail),
-        Some(loss) => tracing::error!(code = "COMMITS_LOST", database = loss.database, "{}", loss.detail),
-        None => {}
+    if let Some(loss) = record
+        .loss
+        .as_ref()
+        .filter(|_| !record.settled && !record.withdrawn)
+    {
+        match Kind::of(loss) {
+            Kind::Replaced(_) => tracing::error!(code = "LOG_REPLACED", "{}", loss.detail),
+            Kind::Behind(_) => {
+                tracing::error!(code = "COMMITS_LOST", database = loss.database, "{}", loss.detail)
+            }
+            // The line about the time range stands for the commits that are listed beside it.
+            _ => {}
+        }
     }
-    driver.change_loss(record, None);
+    driver.appender().change_loss(record, None);
 }

@@ -74,11 +74,12 @@ impl AgentService for AgentApi {
                 .losses
                 .lost_tail
                 .note_agent(&driver.machine, &name);
-            let is_unchecked = driver.is_unchecked();
-            driver.expect_proofs(&name);
+            let is_unchecked = driver.cold_start.is_unchecked();
+            driver.cold_start.expect_proofs(&driver.machine, &name);
             let (machine, sessions) = (&driver.machine, &driver.sessions.open);
             let former = machine.durable_state().former.iter();
-            let joined = driver.is_connected(&name) || sessions.values().any(|session| session.name == name);
+            let joined =
+                driver.roster().is_connected(&name) || sessions.values().any(|session| session.name == name);
             let awaited = if joined { String::new() } else { awaited(driver) };
             let log = GetLogResponse {
                 log: Some(ids::lineage(machine.lineage())),
@@ -222,17 +223,17 @@ async fn run_stream(
         driver
             .databases
             .agents
-            .take((&own, stream), None, results_of(results));
+            .take(&own, stream, None, results_of(results));
         Ok(stream)
     };
     let stream = handle.call(register).await?;
     let result = tokio::select! {
-        result = pass_on(handle, (&name, stream), &mut incoming) => result,
+        result = pass_on(handle, &name, stream, &mut incoming) => result,
         why = ended => Err(why.unwrap_or_else(|_| refusal::stopping())),
     };
     on_loop(handle, move |driver| {
-        let has_joined = driver.identity(&name).is_some();
-        driver.databases.agents.leave((&name, stream), has_joined);
+        let has_joined = driver.roster().identity(&name).is_some();
+        driver.databases.agents.leave(&name, stream, has_joined);
     })
     .await?;
     result
@@ -240,7 +241,8 @@ async fn run_stream(
 
 async fn pass_on(
     handle: &Handle,
-    (name, stream): (&Name, u64),
+    name: &Name,
+    stream: u64,
     incoming: &mut Streaming<AttendRequest>,
 ) -> Result<(), Status> {
     while let Some(AttendRequest { report, results }) = incoming.message().await? {
@@ -252,7 +254,7 @@ async fn pass_on(
                 driver.settle_leftovers(&name, report);
                 driver.databases.losses.swept(&name);
             }
-            driver.databases.agents.take((&name, stream), report, results);
+            driver.databases.agents.take(&name, stream, report, results);
         })
         .await?;
     }

@@ -53,7 +53,11 @@ async fn run(handle: Handle, command: Command) -> Result<String, Status> {
     let audit = move |driver: &mut Driver| {
         let state = check(driver, &command)?;
         driver.check_takes_work()?;
-        Ok((driver.audit(command.audit_entry(state)), state, command))
+        Ok((
+            driver.appender().audit(command.audit_entry(state)),
+            state,
+            command,
+        ))
     };
     let (durable, state, command) = handle.call(audit).await?;
     durable.await;
@@ -119,7 +123,7 @@ fn read(request: &ResolveDatabaseBranchRequest) -> Result<Command, Status> {
 /// Checks that the command is allowed and can be sent, and returns the state of its branch.
 fn check(driver: &mut Driver, command: &Command) -> Result<State, Status> {
     let Command { database, id, .. } = command;
-    if driver.databases.agents.report(database).is_none() && driver.identity(database).is_none() {
+    if driver.databases.agents.report(database).is_none() && driver.roster().identity(database).is_none() {
         return Err(driver.databases.agents.unknown(database));
     }
     let is_own_log = id.branch.log == driver.machine.lineage();

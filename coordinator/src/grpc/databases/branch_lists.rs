@@ -121,7 +121,7 @@ fn check_resources(driver: &Driver, execute: &Execute) -> Result<(), Status> {
     for (name, operation) in &execute.branches {
         match (is_resource_list(operation), driver.machine.is_resource(name)) {
             (false, true) => return Err(name_in_use(name, "an XA resource")),
-            (true, false) if driver.identity(name).is_some() => {
+            (true, false) if driver.roster().identity(name).is_some() => {
                 return Err(name_in_use(name, "a participant or a database's agent"));
             }
             _ => {}

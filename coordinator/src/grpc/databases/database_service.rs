@@ -41,6 +41,7 @@ impl DatabaseService for DatabaseApi {
                 return Err(name_in_use(&name, "an XA resource"));
             }
             let identity = driver
+                .roster()
                 .identity(&name)
                 .ok_or_else(|| driver.databases.agents.unknown(&name))?;
             let role = driver.databases.agents.attesting(&name, unix_millis());
@@ -98,8 +99,12 @@ impl DatabaseService for DatabaseApi {
     async fn list_databases(&self, _: Request<ListDatabasesRequest>) -> Rpc<ListDatabasesResponse> {
         let list = |driver: &mut Driver| {
             let database = |(name, report): (&Name, &Report)| Database {
-                connected: driver.is_attended(name),
-                problem: driver.database_problem(name).unwrap_or_default().to_owned(),
+                connected: driver.roster().is_attended(name),
+                problem: driver
+                    .roster()
+                    .database_problem(name)
+                    .unwrap_or_default()
+                    .to_owned(),
                 ..report.summary.clone()
             };
             Ok(driver.databases.agents.reports_from(None).map(database).collect())
@@ -139,7 +144,7 @@ impl FailureService for DatabaseApi {
             return Err(invalid("code", why));
         }
         let note = move |driver: &mut Driver| {
-            if driver.is_connected(&name) {
+            if driver.roster().is_connected(&name) {
                 driver
                     .operators
                     .tally
@@ -208,7 +213,7 @@ fn branches(
     let only = convert::optional_name("database", &request.database)?;
     if let Some(name) = &only
         && driver.databases.agents.report(name).is_none()
-        && driver.identity(name).is_none()
+        && driver.roster().identity(name).is_none()
     {
         return Err(driver.databases.agents.unknown(name));
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use covenant_agent::xa::{MAX_WAIT_MS, WAIT_HEADER};
 use covenant_codec::ids;
-use covenant_losses::{Missing, Report, attempts_to_compare};
+use covenant_losses::{Missing, Report, next_attempts};
 use covenant_net::Peer;
 use covenant_proto::v1::inventory_service_server::InventoryService;
 use covenant_proto::v1::*;
@@ -102,20 +102,12 @@ fn commits(
     name: &Name,
     request: &ListCommitsRequest,
 ) -> Result<ListCommitsResponse, Status> {
-    let (identity, log) = (
-        required("identity", request.identity)?,
-        required("log", request.log)?,
-    );
+    required("identity", request.identity)?;
+    let log = required("log", request.log)?;
     let mark = request.low_water.map(ids::from_floor).unwrap_or_default();
     let after = request.after.map(ids::from_xid);
     let archived = driver.transactions.archive.attempts(log, mark, after);
-    let mut page = attempts_to_compare(
-        &driver.machine,
-        (name, identity),
-        (log, mark, after),
-        archived,
-        SCANNED,
-    );
+    let mut page = next_attempts(&driver.machine, log, mark, after, archived, SCANNED);
     let end = page.get(SCANNED - 1).copied();
     driver.databases.attempts.keep_possible(name, &mut page);
     let mut answer = ListCommitsResponse {
@@ -209,7 +201,7 @@ fn write(driver: &mut Driver, name: &Name, report: &Report) -> Result<Option<boo
         tracing::error!(code = "COMMITS_LOST", database = %name, count, "a database lacks commits");
     }
     for record in changes.records {
-        driver.change_loss(record, None);
+        driver.appender().change_loss(record, None);
     }
     Ok(changes.is_old_copy)
 }

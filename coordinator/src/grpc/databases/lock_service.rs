@@ -54,7 +54,7 @@ impl LockService for LockApi {
             let (name, own) = (name.to_string(), name.clone());
             let open = move |driver: &mut Driver| driver.databases.waits.open(own.as_str(), frames);
             let stream = handle.call(open).await?;
-            let result = pass_on(&handle, (&name, stream), first, incoming).await;
+            let result = pass_on(&handle, &name, stream, first, incoming).await;
             let end = move |driver: &mut Driver| {
                 if driver.databases.waits.is_open(&name, stream) {
                     driver.databases.waits.end(&name);
@@ -74,7 +74,7 @@ impl LockService for LockApi {
 
     async fn list_waits(&self, _: Request<ListWaitsRequest>) -> Rpc<ListWaitsResponse> {
         let list = |driver: &mut Driver| {
-            let mut waits = driver.lock_waits();
+            let mut waits = driver.roster().lock_waits();
             waits.sort_by_key(|wait| {
                 let waited = wait.waited.map(|waited| (waited.seconds, waited.nanos));
                 Reverse((wait.blockers.iter().any(|one| one.in_doubt), waited))
@@ -108,7 +108,8 @@ fn bounded<'a, T: Message + Clone + 'a>(all: impl IntoIterator<Item = &'a T>, mo
 
 async fn pass_on(
     handle: &Handle,
-    (name, stream): (&str, u64),
+    name: &str,
+    stream: u64,
     first: ReportWaitsRequest,
     mut incoming: Streaming<ReportWaitsRequest>,
 ) -> Result<(), Status> {

@@ -34,7 +34,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Why an XA resource is not asked.
-pub(crate) const OF_RESOURCE: &str = "an XA resource keeps no proofs";
+const OF_RESOURCE: &str = "an XA resource keeps no proofs";
 
 pub(crate) struct LossApi(pub(crate) Handle);
 
@@ -97,18 +97,22 @@ impl LossService for LossApi {
                 format!("entry {at} is not an XA id of Covenant"),
             ));
         }
-        let databases = ask_all(&self.0, xa_ids).await?;
+        let databases = ask_all(&self.0, xa_ids, true).await?;
         Ok(Response::new(AskDatabasesResponse { databases }))
     }
 }
 
-pub(crate) async fn ask_all(handle: &Handle, xa_ids: Vec<String>) -> Result<Vec<DatabaseEvidence>, Status> {
+pub(crate) async fn ask_all(
+    handle: &Handle,
+    xa_ids: Vec<String>,
+    with_resources: bool,
+) -> Result<Vec<DatabaseEvidence>, Status> {
     // An agent that has been away since the start is known only as a participant.
-    let names = |driver: &mut Driver| {
+    let names = move |driver: &mut Driver| {
         let reporting = driver.databases.agents.reports_from(None).map(|(name, _)| name);
-        Ok(BTreeSet::from_iter(
-            reporting.chain(driver.machine.away()).cloned(),
-        ))
+        let all = reporting.chain(driver.machine.away());
+        let wanted = all.filter(|name| with_resources || !driver.machine.is_resource(name));
+        Ok(BTreeSet::from_iter(wanted.cloned()))
     };
     let lookup = Lookup {
         xa_ids,
@@ -122,7 +126,7 @@ pub(crate) async fn ask_all(handle: &Handle, xa_ids: Vec<String>) -> Result<Vec<
 async fn ask(handle: &Handle, name: Name, lookup: Lookup) -> Result<DatabaseEvidence, Status> {
     let database = name.to_string();
     let add = move |driver: &mut Driver| {
-        Ok(match driver.is_connected(&name) {
+        Ok(match driver.roster().is_connected(&name) {
             true => Ok(driver.databases.lookups.add(name, lookup)?),
             false if driver.machine.is_resource(&name) => Err(OF_RESOURCE),
             false => Err("it is not connected"),
@@ -248,7 +252,7 @@ fn write(
             after: how.as_str_name().trim_start_matches("SETTLEMENT_"),
         }
         .encode();
-        driver.change_loss(record.clone(), Some(entry));
+        driver.appender().change_loss(record.clone(), Some(entry));
         if let Some((xid, participant)) = xid.zip(participant) {
             forgetting.push(driver.operate(Order::Forget { xid, participant }, by.clone()));
         }

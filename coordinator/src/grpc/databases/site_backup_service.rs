@@ -30,7 +30,7 @@ impl SiteBackupService for DatabaseApi {
         let note = move |driver: &mut Driver| {
             // A backup by hand must not shorten the time that a weekly job has given.
             let last = driver.feed.site_backup.map(|last| last.next_within_ms);
-            Ok(driver.note_site_backup(SiteBackupRecord {
+            Ok(driver.appender().note_site_backup(SiteBackupRecord {
                 reported_unix_ms: unix_millis(),
                 next_within_ms: given.or(last).unwrap_or(DEFAULT_NEXT_WITHIN_MS),
             }))

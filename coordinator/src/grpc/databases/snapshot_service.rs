@@ -22,7 +22,8 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::agent_service::{agent, line};
 use crate::clock::{timestamp, unix_millis};
 use crate::databases::Stamper;
-use crate::driver::{Driver, Handle, hold_broken, not_whole};
+use crate::databases::not_whole;
+use crate::driver::{Driver, Handle, hold_broken};
 use crate::grpc::operators::admin;
 use crate::grpc::{HELLO_TIMEOUT, Rpc, convert};
 use crate::refusal::{self, invalid};
@@ -75,10 +76,16 @@ impl SnapshotService for SnapshotApi {
             after: &format!("Held for at most {limit_ms} ms"),
         }
         .encode();
-        self.handle.call(|driver| Ok(driver.audit(entry))).await?.await;
+        self.handle
+            .call(|driver| Ok(driver.appender().audit(entry)))
+            .await?
+            .await;
         let until = Instant::now() + Duration::from_millis(limit_ms);
         let begin = move |driver: &mut Driver| {
-            Ok((driver.stampers(&names)?, driver.begin_hold(id, &names, limit_ms)?))
+            Ok((
+                driver.roster().stampers(&names)?,
+                driver.begin_hold(id, &names, limit_ms)?,
+            ))
         };
         let (stampers, drained) = self.handle.call(begin).await?;
         let stamps = match drained.await {
@@ -100,8 +107,11 @@ impl SnapshotService for SnapshotApi {
     async fn release_commits(&self, request: Request<ReleaseCommitsRequest>) -> Rpc<ReleaseCommitsResponse> {
         let id = u64::from_str_radix(&request.get_ref().hold_id, 16);
         let id = id.map_err(|_| invalid("hold_id", "give the id that the hold was answered with"))?;
-        let release =
-            move |driver: &mut Driver| driver.release_hold(id).and_then(|names| driver.stampers(&names));
+        let release = move |driver: &mut Driver| {
+            driver
+                .release_hold(id)
+                .and_then(|names| driver.roster().stampers(&names))
+        };
         let (stampers, until) = (self.handle.call(release).await?, Instant::now() + ANSWER_TIMEOUT);
         // N7: only now has every commit that the snapshots can show left its trace.
         let answers = try_join_all(stampers.iter().map(|one| ask(one, 0, until))).await?;
@@ -208,6 +218,7 @@ impl StampService for SnapshotApi {
         let ((stamper, mut asked), (questions, stream)) = (mpsc::channel(1), mpsc::channel(1));
         let register = move |driver: &mut Driver| {
             driver
+                .roster()
                 .identity(&name)
                 .ok_or_else(|| driver.databases.agents.unknown(&name))?;
             let stampers = &mut driver.databases.holds.stampers;

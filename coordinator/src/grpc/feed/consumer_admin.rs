@@ -80,7 +80,9 @@ pub(super) fn operate(
             if matches!(change, Change::Position(_)) {
                 driver.feed.store.give_grace(MAX_GRACE);
             }
-            driver.change_consumer(name, change, Some(entry.encode()));
+            driver
+                .appender()
+                .change_consumer(name, change, Some(entry.encode()));
             if let Some((code, reason)) = ends {
                 let why = format!("an operator changed the consumer {name}; it is now {after}");
                 driver.feed.subscribers.end(name, refusal::new(code, reason, why));

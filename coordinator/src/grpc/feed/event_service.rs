@@ -175,7 +175,9 @@ fn acknowledge(
         return Err(invalid("position", why));
     }
     if driver.feed.consumers.get(consumer).and_then(|one| one.position) < Some(position) {
-        driver.change_consumer(consumer, Change::Position(position), None);
+        driver
+            .appender()
+            .change_consumer(consumer, Change::Position(position), None);
     }
     Ok(v1::AcknowledgeResponse {})
 }
@@ -231,11 +233,15 @@ fn update(
             .get(consumer)
             .is_some_and(|one| one.letter(&id).is_some())
         {
-            driver.change_consumer(consumer, Change::Removed(id), None);
+            driver
+                .appender()
+                .change_consumer(consumer, Change::Removed(id), None);
         }
     }
     for letter in request.put {
-        driver.change_consumer(consumer, Change::Letter(letter), None);
+        driver
+            .appender()
+            .change_consumer(consumer, Change::Letter(letter), None);
     }
     Ok(v1::UpdateDeadLettersResponse {})
 }

@@ -38,7 +38,7 @@ pub(super) fn position(store: &Store, place: FeedPlace) -> Result<u64, Status> {
         Some(Place::Time(time)) => {
             let time =
                 created(Some(time)).map_err(|_| invalid("time", "give a time between 1970 and 9999"))?;
-            store.search(|mark| Some(mark.time) < time)
+            store.search(|header| Some(header.time) < time)
         }
     })
 }
@@ -93,7 +93,9 @@ pub(super) fn open(
         number = getrandom::u64().map_err(|error| Status::internal(error.to_string()))? >> 11 | 1;
         if stored.is_none() {
             driver.feed.consumers.admit(name, &[])?;
-            driver.change_consumer(name, Change::Position(position), None);
+            driver
+                .appender()
+                .change_consumer(name, Change::Position(position), None);
         }
         driver.feed.subscribers.take_over(name, number, reader, end)?;
     }

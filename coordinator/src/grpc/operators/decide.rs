@@ -12,7 +12,7 @@ use crate::refusal::{self, invalid};
 pub(super) fn check(driver: &Driver, xid: Xid, decision: Decision, named: &[Name]) -> Result<(), Status> {
     check_attempt(driver, xid)?;
     for (at, name) in named.iter().enumerate() {
-        if driver.identity(name).is_none() {
+        if driver.roster().identity(name).is_none() {
             return Err(unknown(driver, name));
         }
         if named[..at].contains(name) {
@@ -28,7 +28,7 @@ pub(super) fn check(driver: &Driver, xid: Xid, decision: Decision, named: &[Name
         .of(xid)
         .filter(|_| decision == Decision::Commit)
     {
-        let is_holder = driver.identity(name) == Some(lineage);
+        let is_holder = driver.roster().identity(name) == Some(lineage);
         let why = if is_holder && !named.contains(name) {
             format!(
                 "{name} holds a branch of this attempt, which would abort while the others commit. Add {name} to the \

@@ -232,8 +232,8 @@ pub(super) fn describe(
     let began = timeline.moments.first().map_or(0, |(at, _)| *at);
     let wait = |branch: &BranchView| {
         let name = &branch.participant;
-        let joined =
-            branch.lineage.is_some_and(|asked| machine.is_joined(name, asked)) || driver.is_scanned(name);
+        let joined = branch.lineage.is_some_and(|asked| machine.is_joined(name, asked))
+            || driver.roster().is_scanned(name);
         let is_due = joined && branch.state == BranchState::Committing;
         let may_hold = branch.is_in_doubt() || reported.unconfirmed.contains(name);
         // The time of the vote is lost at a restart. The later time of the decision is used instead.
@@ -316,7 +316,7 @@ fn participant(driver: &Driver, view: &ParticipantView) -> v1::Participant {
     v1::Participant {
         name: view.name.to_string(),
         lineage: Some(ids::lineage(view.lineage)),
-        joined: view.session.is_some() || driver.is_scanned(&view.name),
+        joined: view.session.is_some() || driver.roster().is_scanned(&view.name),
         joined_since: session.map(|session| timestamp(session.joined_at)),
         incarnation: view.session.map(|(_, incarnation)| ids::incarnation(incarnation)),
         protocol_version: session.map_or(0, |session| session.version),

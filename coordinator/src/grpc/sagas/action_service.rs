@@ -36,13 +36,7 @@ impl ActionService for SagaApi {
         // The session outlives this handler.
         tokio::spawn(async move {
             let visitor = request.extensions().get::<Arc<Visitor>>().cloned();
-            let ended = session(
-                &handle,
-                &queue,
-                (Peer::of(&request), visitor),
-                request.into_inner(),
-            )
-            .await;
+            let ended = session(&handle, &queue, Peer::of(&request), visitor, request.into_inner()).await;
             actions::end(
                 &queue,
                 ended
@@ -143,7 +137,8 @@ fn why_left(visitor: Option<&Visitor>, end: &Result<(), Status>) -> String {
 async fn session(
     handle: &Handle,
     queue: &FrameQueue<Outgoing>,
-    (peer, visitor): (Peer, Option<Arc<Visitor>>),
+    peer: Peer,
+    visitor: Option<Arc<Visitor>>,
     mut frames: Streaming<ServeActionsRequest>,
 ) -> Result<(), Status> {
     let missing = || {

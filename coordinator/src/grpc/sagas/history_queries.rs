@@ -91,13 +91,23 @@ pub(crate) fn timeout_for(metadata: &MetadataMap) -> Duration {
     of_caller().map_or(ANSWER_TIMEOUT, |timeout| ANSWER_TIMEOUT.min(timeout / 2))
 }
 
-/// Asks for one page of ids. The inner error names the source and says why it gave no answer.
+/// Asks sources through the loop, and waits so long for each answer.
+#[derive(Clone, Copy)]
+pub(crate) struct Asker<'a> {
+    pub(crate) handle: &'a Handle,
+    pub(crate) timeout: Duration,
+}
+
+/// The inner error names the source, and says why it gave no answer.
+type Answered<T> = Result<Result<T, String>, Status>;
+
+/// Asks for one page of ids.
 pub(crate) async fn ask(
-    (handle, timeout): (&Handle, Duration),
+    Asker { handle, timeout }: Asker<'_>,
     source: &Source,
     prefix: &str,
     after: &str,
-) -> Result<Result<Vec<HistoryRecord>, String>, Status> {
+) -> Answered<Vec<HistoryRecord>> {
     let question = HistoryQuestion {
         number: 0,
         prefix: prefix.into(),
@@ -144,11 +154,7 @@ fn checked(answer: AnswerHistoryRequest, prefix: &str, after: &str) -> Result<Ve
 }
 
 /// Asks all these sources at once what they remember of one saga.
-pub(crate) async fn recall(
-    via: (&Handle, Duration),
-    saga_id: &str,
-    sources: &[Source],
-) -> Result<Memory, Status> {
+pub(crate) async fn recall(via: Asker<'_>, saga_id: &str, sources: &[Source]) -> Result<Memory, Status> {
     let answers = sources.iter().map(|source| steps_at(via, source, saga_id));
     let mut memory = Memory::default();
     for answer in futures_util::future::try_join_all(answers).await? {
@@ -176,11 +182,7 @@ pub(crate) fn as_step(mut record: HistoryRecord) -> HistoryRecord {
     record
 }
 
-async fn steps_at(
-    via: (&Handle, Duration),
-    source: &Source,
-    saga_id: &str,
-) -> Result<Result<Vec<HistoryRecord>, String>, Status> {
+async fn steps_at(via: Asker<'_>, source: &Source, saga_id: &str) -> Answered<Vec<HistoryRecord>> {
     if !source.is_service
         && CORRECTION.len() + source.name.len() + saga_id.len() + CORRECTION_SUFFIX_BYTES > MAX_ID_BYTES
     {
@@ -208,10 +210,7 @@ async fn steps_at(
 }
 
 /// A correction whose id would be too long is named by a hash. It may stand for any step, which would then run twice.
-async fn has_no_hashed_correction(
-    via: (&Handle, Duration),
-    source: &Source,
-) -> Result<Result<(), String>, Status> {
+async fn has_no_hashed_correction(via: Asker<'_>, source: &Source) -> Answered<()> {
     let (name, mut prefix, mut after) = (&source.name, CORRECTION.to_owned(), String::new());
     for _ in 0..MAX_PAGES_PER_SAGA {
         let page = match ask(via, source, &prefix, &after).await? {
@@ -251,11 +250,11 @@ async fn has_no_hashed_correction(
 }
 
 async fn steps_with_prefix(
-    via: (&Handle, Duration),
+    via: Asker<'_>,
     source: &Source,
     saga_id: &str,
     prefix: &str,
-) -> Result<Result<Vec<HistoryRecord>, String>, Status> {
+) -> Answered<Vec<HistoryRecord>> {
     let (mut after, mut steps) = (String::new(), Vec::new());
     for _ in 0..MAX_PAGES_PER_SAGA {
         let page = match ask(via, source, prefix, &after).await? {

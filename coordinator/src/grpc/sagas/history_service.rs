@@ -7,7 +7,7 @@ use covenant_rules::MAX_ID_BYTES;
 use covenant_saga::Key;
 use tonic::{Code, Request, Response, Status};
 
-use super::history_queries::{self, MAX_RECORDS, Source};
+use super::history_queries::{self, Asker, MAX_RECORDS, Source};
 use super::saga_service::{SagaApi, at_most};
 use crate::driver::Driver;
 use crate::grpc::{Rpc, page};
@@ -25,7 +25,8 @@ impl HistoryService for SagaApi {
     }
 
     async fn list_history(&self, request: Request<ListHistoryRequest>) -> Rpc<ListHistoryResponse> {
-        let via = (&self.handle, history_queries::timeout_for(request.metadata()));
+        let (handle, timeout) = (&self.handle, history_queries::timeout_for(request.metadata()));
+        let via = Asker { handle, timeout };
         let request = request.into_inner();
         at_most("id_prefix", request.id_prefix.len(), MAX_ID_BYTES)?;
         if let Some(c) = request.id_prefix.chars().find(|c| !(' '..='~').contains(c)) {

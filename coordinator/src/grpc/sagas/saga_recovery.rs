@@ -11,7 +11,7 @@ use covenant_proto::v1::{RecoverSagaRequest, RecoverSagaResponse, SagaDefinition
 use covenant_saga::{Ask, Memory, Saga, SagaRecord, check_record, http_services, recipients, request};
 use tonic::{Code, Status};
 
-use super::history_queries::{self, ANSWER_TIMEOUT, Source};
+use super::history_queries::{self, ANSWER_TIMEOUT, Asker, Source};
 use super::saga_service::{Prepared, SagaApi, refused, saga_id};
 use crate::clock::unix_millis;
 use crate::driver::Driver;
@@ -82,16 +82,21 @@ impl SagaApi {
             return Ok(None);
         };
         let sources = Vec::from_iter(sources(definition));
-        history_queries::recall((&self.handle, timeout), id, &sources)
-            .await
-            .map(Some)
+        history_queries::recall(
+            Asker {
+                handle: &self.handle,
+                timeout,
+            },
+            id,
+            &sources,
+        )
+        .await
+        .map(Some)
     }
 
     pub(super) async fn recover(&self, request: RecoverSagaRequest) -> Result<RecoverSagaResponse, Status> {
-        let (id, by) = (
-            saga_id(&request.saga_id)?,
-            admin::operator(&request.actor, &request.reason)?,
-        );
+        let id = saga_id(&request.saga_id)?;
+        let by = admin::operator(&request.actor, &request.reason)?;
         let definition = request.definition.unwrap_or_default();
         covenant_saga::check(&definition).map_err(|why| invalid("definition", why))?;
         branch_lists::refuse_in_saga(&definition)?;
@@ -114,9 +119,12 @@ impl SagaApi {
         // Everybody is asked: a step at a participant that the definition lacks shows that it is the wrong definition.
         let mut asked = sources(&definition);
         asked.extend(everybody);
-        let Memory {
-            records, unanswered, ..
-        } = history_queries::recall((&self.handle, ANSWER_TIMEOUT), &id, &Vec::from_iter(asked)).await?;
+        let asker = Asker {
+            handle: &self.handle,
+            timeout: ANSWER_TIMEOUT,
+        };
+        let memory = history_queries::recall(asker, &id, &Vec::from_iter(asked)).await?;
+        let (records, unanswered) = (memory.records, memory.unanswered);
         for record in &records {
             check_record(&definition.steps, record).map_err(|why| refused(&id, &why))?;
         }

@@ -45,7 +45,13 @@ impl SagaApi {
             let known = driver.sagas.latest(&own).map_err(unreadable)?;
             let Prepared(ask, audit) = prepare(driver, known.as_ref())?;
             driver.check_may_ask_saga(&own, known.is_some(), &ask)?;
-            driver.ask_saga((own, known), ask, (waiter, wait), audit);
+            driver.ask_saga(
+                own,
+                known,
+                ask,
+                crate::sagas::Asking { waiter, waits: wait },
+                audit,
+            );
             Ok(())
         };
         self.handle.call(work).await?;

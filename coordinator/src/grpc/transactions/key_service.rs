@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::listing::{self, Filter, MAX_SCANNED};
 use crate::driver::{Driver, Handle};
-use crate::grpc::databases::loss_service::{OF_RESOURCE, ask_all};
+use crate::grpc::databases::loss_service::ask_all;
 use crate::grpc::page::{self, Cursor};
 use crate::grpc::{Rpc, convert};
 use crate::refusal::invalid;
@@ -57,8 +57,7 @@ impl KeyService for KeyApi {
                 format!("give 1 to {MAX_KEY_BYTES} bytes without NUL"),
             ));
         }
-        let mut databases = ask_all(&self.0, vec![format!("{KEY_QUESTION}{key}")]).await?;
-        databases.retain(|one| one.problem != OF_RESOURCE);
+        let mut databases = ask_all(&self.0, vec![format!("{KEY_QUESTION}{key}")], false).await?;
         for one in &mut databases {
             if one.problem.is_empty() && one.keys.is_empty() {
                 one.problem = "its agent is too old to look for a key".to_owned();

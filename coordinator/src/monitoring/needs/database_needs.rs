@@ -18,8 +18,9 @@ const GRACE_MS: Millis = 8_000;
 impl Needs {
     pub(super) fn of_databases(&mut self, driver: &Driver, now: UnixMillis, too_long_ms: Millis) {
         for (name, report) in driver.databases.agents.reports_from(None) {
-            let (is_connected, resource) = (driver.is_attended(name), driver.resource(name));
-            if let Some((age, address)) = driver.unscanned(name)
+            let (is_connected, resource) =
+                (driver.roster().is_attended(name), driver.roster().resource(name));
+            if let Some((age, address)) = driver.roster().unscanned(name)
                 && age.as_millis() > too_long_ms.max(GRACE_MS).into()
             {
                 let detail = || match address.filter(|_| is_connected) {
@@ -41,7 +42,7 @@ impl Needs {
                 };
                 self.add_of_database("RESOURCE_NOT_SCANNED", detail, name, "");
             }
-            if let Some(problem) = driver.database_problem(name) {
+            if let Some(problem) = driver.roster().database_problem(name) {
                 let detail = || match is_connected || resource.is_some() {
                     true => problem.to_owned(),
                     false => format!("its agent cannot work: {problem}"),

@@ -173,7 +173,7 @@ impl Needs {
                  presumed aborted";
             add("SUSPECT", detail);
         }
-        if let Some(detail) = driver.why_fences_wait() {
+        if let Some(detail) = driver.cold_start.why_fences_wait(&driver.machine) {
             add("FENCES_WAIT", &detail);
         }
         if let Err(detail) = runs_new_ids(&driver.machine) {

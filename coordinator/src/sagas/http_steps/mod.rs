@@ -62,26 +62,22 @@ impl<T> HttpSteps<T> {
     /// Begins a try. The error returns `own`, and says why nothing is sent.
     pub(crate) fn send(
         &mut self,
-        Call {
-            service: name,
-            request,
-        }: Call,
-        (key, timeout_ms, trace): (&Key, u64, Option<TraceContext>),
+        call: Call,
+        key: &Key,
+        timeout_ms: u64,
+        trace: Option<TraceContext>,
         own: T,
     ) -> Result<(), (T, String)> {
+        let (name, request) = (call.service, call.request);
         let Some(service) = self.services.0.get(&name).cloned() else {
-            return Err((
-                own,
-                format!("this coordinator has no HTTP service {name}; add it to --http-services"),
-            ));
+            let why = format!("this coordinator has no HTTP service {name}; add it to --http-services");
+            return Err((own, why));
         };
         let new = || (Arc::new(Semaphore::new(service.max_requests)), 0);
         let (connections, unanswered) = self.loads.entry(name.clone()).or_insert_with(new);
         if *unanswered >= service.max_requests + MAX_QUEUED {
-            return Err((
-                own,
-                format!("{name} cannot keep up: {unanswered} requests are unanswered"),
-            ));
+            let why = format!("{name} cannot keep up: {unanswered} requests are unanswered");
+            return Err((own, why));
         }
         *unanswered += 1;
         let (connections, leadership) = (Arc::clone(connections), self.leadership.clone());

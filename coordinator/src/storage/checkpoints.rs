@@ -3,46 +3,52 @@
 //! One checkpoint covers all subjects at the same position of the log, and at most one runs at a time.
 
 use covenant_journal::{ArchiveUpdates, Checkpoint, CheckpointStatus, Records};
-use tokio::sync::watch;
+use covenant_rules::Coordinator;
 
+use super::Storage;
+use super::append::push_record;
 use crate::Error;
-use crate::driver::Driver;
-use crate::storage::append::push_record;
+use crate::feed::Feed;
+use crate::sagas::Sagas;
+use crate::transactions::archive::OutcomeArchive;
 
 /// A checkpoint is also taken after this many bytes of log, 64 MiB. That bounds the replay, however large the records
 /// are.
 const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 
-impl Driver {
-    pub(in crate::driver) fn checkpoint_if_due(
-        &mut self,
-        checkpoints: &watch::Receiver<CheckpointStatus>,
+impl Storage {
+    pub(crate) fn checkpoint_if_due(
+        &self,
+        status: CheckpointStatus,
+        machine: &Coordinator,
+        outcomes: &mut OutcomeArchive,
+        sagas: &mut Sagas,
+        feed: &mut Feed,
     ) -> Result<(), Error> {
-        let status = *checkpoints.borrow();
-        let records = self.machine.position().saturating_sub(status.lsn);
+        let records = machine.position().saturating_sub(status.lsn);
         // A checkpoint rewrites all open sagas, so they lengthen the interval to keep the cost per record constant.
-        let enough = self.storage.checkpoint_records + 4 * self.sagas.machine.open() as u64;
-        let due = is_due(records, self.storage.journal.log_bytes(), enough)
-            && self.machine.position() >= self.sagas.recovered_at;
-        if !due || status.running.is_some() || !self.machine.is_serving() {
+        let enough = self.checkpoint_records + 4 * sagas.machine.open() as u64;
+        let due =
+            is_due(records, self.journal.log_bytes(), enough) && machine.position() >= sagas.recovered_at;
+        if !due || status.running.is_some() || !machine.is_serving() {
             return Ok(());
         }
-        self.transactions.archive.checkpointed(status.archive_end);
+        outcomes.checkpointed(status.archive_end);
         let mut records = Records::new();
-        for record in self.machine.durable_state().records() {
+        for record in machine.durable_state().records() {
             push_record(&mut records, &record, false, None);
         }
-        let (archive, archive_drop_before) = self.transactions.archive.checkpoint();
-        let lsn = self.machine.position();
+        let (archive, archive_drop_before) = outcomes.checkpoint();
+        let lsn = machine.position();
         tracing::debug!(
             lsn,
             records = records.len(),
             outcomes = archive.len(),
             "checkpoint"
         );
-        (self.feed.losses).expire(self.machine.durable_state().retained_since);
-        let feed = self.feed.checkpoint(&mut records);
-        let sagas = self.sagas.checkpoint(&mut records);
+        feed.losses.expire(machine.durable_state().retained_since);
+        let feed = feed.checkpoint(&mut records);
+        let sagas = sagas.checkpoint(&mut records);
         let checkpoint = Checkpoint {
             lsn,
             records,
@@ -50,7 +56,6 @@ impl Driver {
             archive_drop_before,
         };
         Ok(self
-            .storage
             .journal
             .start_checkpoint(checkpoint, ArchiveUpdates { feed, sagas })?)
     }
