@@ -53,8 +53,9 @@ const CRATES: &str = "
     kit: net client codec journal ledger postgres-server proto rules shop
     loadtest: net pki client codec database fault journal kit monitor mysql-server postgres-server proto sql
     operator: agent client codec kit proto saga
-    page: client kit net notify operator reconcile
+    page: client kit net notify operator proto reconcile
     reconcile: operator notify client codec kit proto rules
+    site: agent client codec coordinator database journal kit proto rules
     conformance: client codec fault kit proto rules
     relay: client codec fault monitor net outbound outbox postgres proto rules
     notify: client kit monitor net postgres outbox relay rules
@@ -67,7 +68,7 @@ const CRATES: &str = "
     agent-sim: agent losses rules
     waits-sim: proto waits
     covenant: agent database mysql-server sql operator page cluster http net pki backup client codec coordinator fault journal kit ledger loadtest conformance reconcile \
-        relay notify shop outbox monitor participant postgres postgres-ledger postgres-server proto rules saga trace";
+        relay notify shop site outbox monitor participant postgres postgres-ledger postgres-server proto rules saga trace";
 
 /// The subjects know nothing of the loop, so each can be tested without it.
 const COORDINATOR: &str = "
@@ -75,7 +76,7 @@ const COORDINATOR: &str = "
     config:
     error: config
     refusal: clock
-    databases: refusal
+    databases: clock refusal
     feed: clock config refusal
     sagas: clock config error refusal
     transactions: config error feed refusal sagas
@@ -113,6 +114,8 @@ const WIRE_FILES: &[(&str, &[&str])] = &[
             "transactions/reply_queue.rs",
             "feed/",
             "driver/feed.rs",
+            "storage/appender.rs",
+            "databases/lock_waits.rs",
             "sagas/",
             "databases/agents.rs",
             "databases/holds.rs",

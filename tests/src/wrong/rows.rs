@@ -100,7 +100,7 @@ impl Store {
 
     fn commit(&mut self, xid: Xid) -> ToCoordinator {
         let Some(branch) = self.written.branches.iter_mut().find(|one| one.xid() == xid) else {
-            // P8
+            // An unknown branch is acknowledged only below the low-water mark (P8).
             return match self.is_below_low_water(xid) {
                 true if !MissesWhatItForgot.is_on() => Ack(xid),
                 false if HidesWhatItLost.is_on() => Ack(xid),
@@ -122,7 +122,7 @@ impl Store {
         Ack(xid) // P15, P17
     }
 
-    /// P7, P10.
+    /// Rolls the branch back, and ignores an unknown one (P7, P10).
     fn abort(&mut self, xid: Xid) -> Option<ToCoordinator> {
         self.waiting.retain(|one| one.xid() != xid);
         let branches = &mut self.written.branches;

@@ -232,7 +232,7 @@ impl Store {
         frame
     }
 
-    /// P14.
+    /// Stores an operator's heuristic decision for a prepared branch (P14).
     fn obey_operator(&mut self, order: &str) -> Result<()> {
         let (xid, decision) = order.split_once(' ').context("an attempt and a decision")?;
         let mut branches = self.written.branches.iter_mut();

@@ -16,14 +16,13 @@ mod reconnect;
 mod server_kind;
 mod servers;
 mod settings;
-mod stop;
 mod tls;
 
 use std::io;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
-use covenant_kit::{exit, ledger_client, output, parse, progress};
+use covenant_kit::{exit, ledger_client, output, parse, progress, stop};
 use covenant_operator::{participant_client, view};
 use tokio::runtime::{Builder, Runtime};
 

@@ -9,6 +9,7 @@ pub mod output;
 pub mod parse;
 pub mod progress;
 pub mod secrets;
+pub mod stop;
 pub mod table;
 pub mod temp_dir;
 pub mod text_file;

@@ -24,6 +24,16 @@ impl Progress {
     }
 }
 
+/// Returns a callback that takes a count of bytes, and updates the line once for each MiB.
+pub fn mebibytes(done: &'static str) -> impl FnMut(u64) {
+    let (progress, mut shown) = (Progress::default(), 0);
+    move |bytes| {
+        if std::mem::replace(&mut shown, bytes >> 20) != bytes >> 20 {
+            progress.show(&format!("{shown} MiB {done}"));
+        }
+    }
+}
+
 /// Erases the line.
 impl Drop for Progress {
     fn drop(&mut self) {

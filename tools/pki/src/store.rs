@@ -21,7 +21,7 @@ const PRIVATE: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
 
 /// Marks the lines of `access` that come from the record.
-const MARK: &str = "# pki:";
+const COMMENT: &str = "# pki:";
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -68,7 +68,7 @@ impl Record {
     /// The file `access`, with the lines that were added to `before` by hand.
     fn access(&self, before: &str) -> Result<String, Error> {
         let mut text =
-            format!("{MARK} add your own lines only to the original, beside the directory `authority`\n");
+            format!("{COMMENT} add your own lines only to the original, beside the directory `authority`\n");
         // Keep entries for a day after their expiry, for servers whose clocks are behind.
         for one in self
             .issued
@@ -79,17 +79,17 @@ impl Record {
                 serial, role, name, ..
             } = one;
             let expires = jiff::Timestamp::from_second(one.not_after).map_err(invalid)?;
-            let admit = |(role, name)| format!("token {serial} {role} {name} {expires} {MARK} issued\n");
+            let admit = |(role, name)| format!("token {serial} {role} {name} {expires} {COMMENT} issued\n");
             match (one.token, one.revoked) {
                 (true, false) => text.extend(one.identities().map(admit)),
-                (false, true) => text += &format!("revoked {serial} {MARK} {role} {name}\n"),
+                (false, true) => text += &format!("revoked {serial} {COMMENT} {role} {name}\n"),
                 (true, true) | (false, false) => {}
             }
         }
         let lines = before.trim_start_matches('\u{feff}').lines();
         text.extend(
             lines
-                .filter(|line| !line.contains(MARK))
+                .filter(|line| !line.contains(COMMENT))
                 .flat_map(|line| [line, "\n"]),
         );
         Ok(text)

@@ -22,7 +22,7 @@ pub const AFFECTED: &[Column] = &[
     column("DETAIL", "detail"),
 ];
 
-/// A transaction that is or may be half done, or a span of time that may have such transactions.
+/// A transaction that is or may be half done, or a time range that may have such transactions.
 #[derive(Default, Serialize)]
 pub(crate) struct Affected {
     transaction_id: String,

@@ -27,17 +27,11 @@ pub(crate) fn booking(ledger: &str, wanted: &[Leg], id: &str, endpoint: &str) ->
         }
     };
     let money = format!("--amount {} --currency {}", leg.amount, leg.currency);
-    command(ledger, (from, to), &money, id, endpoint)
+    command(ledger, from, to, &money, id, endpoint)
 }
 
 /// The command line of a transfer within one ledger.
-pub(crate) fn command(
-    ledger: &str,
-    (from, to): (&str, &str),
-    money: &str,
-    id: &str,
-    endpoint: &str,
-) -> String {
+pub(crate) fn command(ledger: &str, from: &str, to: &str, money: &str, id: &str, endpoint: &str) -> String {
     format!(
         "covenant transfer {} {} {money} --id {}{endpoint}",
         option("--from", &format!("{ledger}/{from}")),

@@ -67,7 +67,7 @@ impl<'a> Committed<'a> {
             let corrections = attempts.iter().filter(|one| is_correction(&one.transaction_id));
             let lost = corrections
                 .filter_map(|one| Some((one, &**page.lost.get(&(at, one.transaction_id.clone()))?)));
-            let found = obsolete(client, (ledgers, at), &Vec::from_iter(lost)).await?;
+            let found = obsolete(client, ledgers, at, &Vec::from_iter(lost)).await?;
             page.obsolete.extend(found.into_iter().map(|id| (at, id)));
         }
         Ok(page)
@@ -128,7 +128,7 @@ impl<'a> Committed<'a> {
         };
         let found = match missing[..] {
             [(ledger, Some(legs))] if !corrected.is_empty() => {
-                let rest = Difference::corrected_wrongly(ledger, (id, view.xid), legs, &corrected);
+                let rest = Difference::corrected_wrongly(ledger, id, view.xid, legs, &corrected);
                 Vec::from_iter(rest.map(|rest| booked.after(rest)))
             }
             [(ledger, None)] if !corrected.is_empty() && is_whole && parts > 1 => {
@@ -150,7 +150,8 @@ impl<'a> Committed<'a> {
                 let difference = |&(ledger, legs): &(&str, Option<&[Leg]>)| {
                     let mut one = Difference::missing(
                         ledger,
-                        (id, view.xid),
+                        id,
+                        view.xid,
                         legs.map(<[Leg]>::to_vec),
                         elsewhere,
                         is_whole,

@@ -103,7 +103,7 @@ mod tests {
     /// The remedy for ledger b, which lacks its part of T, when the coordinator knows these corrections.
     async fn way(decided: u64, known: &[(&str, Outcome)], done: &[&str]) -> Option<Remedy> {
         let missing =
-            Difference::missing("b", ("T", None), None, &[], false).since(Some(&to_timestamp(decided)));
+            Difference::missing("b", "T", None, None, &[], false).since(Some(&to_timestamp(decided)));
         let view = |id: String| View {
             outcome: known
                 .iter()

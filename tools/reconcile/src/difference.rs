@@ -157,7 +157,8 @@ impl Difference {
     /// are the opposite of those moved `elsewhere`. `is_whole` says that all of the transaction's ledgers were asked.
     pub(crate) fn missing(
         ledger: &str,
-        (transaction_id, xid): (&str, Option<Xid>),
+        transaction_id: &str,
+        xid: Option<Xid>,
         wanted: Option<Vec<Leg>>,
         elsewhere: &[Movement],
         is_whole: bool,
@@ -187,7 +188,8 @@ impl Difference {
     /// What was `booked` to correct a transaction at a ledger differs from the transaction's `legs`; `None` if it does not.
     pub(crate) fn corrected_wrongly(
         ledger: &str,
-        (id, xid): (&str, Option<Xid>),
+        id: &str,
+        xid: Option<Xid>,
         legs: &[Leg],
         booked: &[Movement],
     ) -> Option<Self> {
@@ -334,7 +336,7 @@ impl Difference {
                 Some(wanted) => Some(booking(ledger, wanted, &id, endpoint)),
                 None if self.is_for_caller => {
                     let money = "--amount AMOUNT --currency CURRENCY";
-                    Some(command(ledger, ("FROM", "TO"), money, &id, endpoint))
+                    Some(command(ledger, "FROM", "TO", money, &id, endpoint))
                 }
                 None => (!self.amounts.is_empty()).then(|| booking(ledger, &self.amounts, &id, endpoint)),
             };

@@ -210,13 +210,7 @@ fn unmatched(
         .iter()
         .filter_map(|of| Some((of, done.withheld.get(&(*of, id.clone()))?)));
     let missing = withheld.map(|(of, withheld)| {
-        Difference::missing(
-            name(of),
-            (id, effect.xid),
-            Some(effect_legs(withheld)),
-            &[],
-            false,
-        )
+        Difference::missing(name(of), id, effect.xid, Some(effect_legs(withheld)), &[], false)
     });
     let missing: Vec<Difference> = missing.collect();
     // A withheld branch may move nothing between the ledgers, and is missing all the same.

@@ -3,6 +3,7 @@
 //! A comparison only reads, and may run under load. Each difference at a ledger comes with the commands that settle it, and
 //! [`book`] sends all those corrections that are known in full.
 
+mod advice;
 mod affected;
 mod apply;
 mod booking;
@@ -22,6 +23,7 @@ mod sagas;
 mod scan;
 mod steps;
 
+pub use advice::Advice;
 pub use affected::AFFECTED;
 pub use apply::{Correction, MAX_NOTE_BYTES, Total, book, close_heuristics, correction_transaction};
 pub use databases::reconcile_databases;

@@ -17,7 +17,8 @@ use crate::legs::{Sums, by_account, movements};
 /// Of these missing corrections at the ledger `at`, each with its legs, returns the ids that must not be booked again.
 pub(crate) async fn obsolete(
     client: &Client,
-    (ledgers, at): (&[Ledger], usize),
+    ledgers: &[Ledger],
+    at: usize,
     lost: &[(&Attempt, &[Leg])],
 ) -> Result<BTreeSet<String>, Error> {
     let (mut earlier, mut done) = (Vec::new(), Done::default());

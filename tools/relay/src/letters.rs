@@ -16,7 +16,7 @@ use crate::{Error, Options, Sink};
 
 /// How often the coordinator is asked for admin commands while there are letters.
 pub(crate) const POLL: Duration = Duration::from_millis(500);
-/// The prefix of the reason of a letter that represents an unreadable message. Such a letter is never delivered.
+/// Begins the stored reason of a letter that holds no event, and so can never be sent again. It must not be reworded.
 pub(crate) const MALFORMED: &str = "not a valid event: ";
 /// This many letters of the maximum size fit into one request.
 const LETTERS_PER_CALL: usize = 24;

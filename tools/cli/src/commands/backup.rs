@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use covenant_client::{Error, Operators};
 use covenant_proto::v1::ReportSiteBackupRequest;
+use covenant_site::Backup;
+use covenant_site::log_file::NewFile;
 
-use super::backup_file::{NewFile, Summary};
+use super::backup_file::{Summary, copy_stopped, download};
 use super::database::FileArgs;
-use crate::args::{EndpointArgs, READ_TIMEOUT};
+use crate::args::{EndpointArgs, READ_TIMEOUT, talking_to};
 use crate::exit::{Exit, Failure};
 use crate::holds::HoldArgs;
 use crate::output::{Output, say};
@@ -80,17 +82,14 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if args.site {
-        let (holder, databases) = (
-            args.hold.holder(&args.endpoint, "backup --site")?,
-            args.file.databases(&args.databases)?,
-        );
-        let exit = super::site::back_up(
-            &args.to,
-            (&holder, &args.endpoint.endpoint),
-            (&databases, !args.no_dumps),
-            args.output,
-        )
-        .await?;
+        let holder = args.hold.holder(&args.endpoint, "backup --site")?;
+        let backup = Backup {
+            holder: &holder,
+            databases: &args.file.databases(&args.databases)?,
+            link: &talking_to(covenant_net::Role::Coordinator, &args.endpoint.endpoint)?,
+            has_dumps: !args.no_dumps,
+        };
+        let exit = backup.run(&args.to, args.output).await?;
         // A point that is marked every hour must not hide that the nightly dumps have stopped.
         if !args.no_dumps || args.next_within.is_some() {
             report(&holder.operators, args.next_within).await;
@@ -105,10 +104,10 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
                     "warning: this replica has only the decisions from before its coordinator stopped; while the cluster runs, use --endpoint",
                 );
             }
-            file.copy_stopped(directory, false).await?
+            copy_stopped(&file, directory, false).await?
         }
-        (None, Some(url)) => file.download(url, "ledger").await?,
-        (None, None) => file.download(&args.endpoint.endpoint, "coordinator").await?,
+        (None, Some(url)) => download(&file, url, "ledger").await?,
+        (None, None) => download(&file, &args.endpoint.endpoint, "coordinator").await?,
     };
     file.publish()?;
     Summary::of(&args.to, &backup).show(args.output)

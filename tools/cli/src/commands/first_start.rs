@@ -9,7 +9,7 @@ use covenant_cluster::Probe;
 use futures_util::StreamExt;
 use tokio::task::JoinSet;
 
-use super::database::Databases;
+use super::database::open_all;
 use crate::exit::{Exit, Failure};
 use crate::init::{Init, lacks_store};
 use crate::servers::cluster_failure;
@@ -49,7 +49,7 @@ pub(super) async fn check_store(url: &str, process: &Process) -> Result<(), Fail
 }
 
 async fn check_unused(process: &Process, code: &str, lack: &str) -> Result<(), Failure> {
-    let databases = Databases::of(process).map_err(|failure| Failure {
+    let databases = open_all(process).map_err(|failure| Failure {
         message: format!("{lack}, and the databases cannot be asked whether there was one before"),
         ..failure
     })?;

@@ -36,7 +36,6 @@ pub(crate) mod reservations;
 pub(crate) mod restore;
 pub(crate) mod saga;
 pub(crate) mod serve;
-pub(crate) mod site;
 mod status;
 pub(crate) mod transfer;
 pub(crate) mod tx;

@@ -5,15 +5,17 @@ use std::path::{Path, PathBuf};
 
 use covenant_cluster::{REPLICA_ROLE, is_replica};
 use covenant_journal::Stopped;
+use covenant_site::log_file::{NewFile, check};
 use serde_json::json;
 
-use super::backup_file::{AuditArgs, NewFile, Summary, check, mebibytes};
+use super::backup_file::{AuditArgs, Summary, copy_stopped};
+use super::database::FileArgs;
 use super::offline::DirectoryArgs;
-use super::site::SiteArgs;
 use crate::admin::agrees;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, Table, say};
 use crate::parse::option;
+use crate::progress::mebibytes;
 
 /// Restore a data directory, or a coordinator together with its databases. No coordinator needs to be running.
 #[derive(clap::Args)]
@@ -137,11 +139,46 @@ pub(crate) struct RetireArgs {
     output: Output,
 }
 
+#[derive(clap::Args)]
+struct SiteArgs {
+    /// For a site: the address of an empty or recovered database; repeat it for each. Default: the variable COVENANT_DATABASES, with white space between them.
+    #[arg(long = "database", value_name = "NAME=URL")]
+    databases: Vec<String>,
+    #[command(flatten)]
+    file: FileArgs,
+    /// For a site: this database has its dump already, from you or from a restore that did not finish. Compare it instead of loading it.
+    #[arg(long, value_name = "NAME")]
+    loaded: Vec<String>,
+    /// For a site: go on without a unique index, constraint, trigger or policy, or what the server lacks for the dump. Missing rows still fail.
+    #[arg(long)]
+    accept_missing: bool,
+}
+
+impl SiteArgs {
+    /// The file does not count, because it may come from the environment.
+    fn is_given(&self) -> bool {
+        !self.databases.is_empty() || !self.loaded.is_empty() || self.accept_missing
+    }
+}
+
 pub(crate) async fn restore(args: RestoreArgs) -> Result<Exit, Failure> {
     args.by.check()?;
     if args.from.is_dir() {
-        let into = (args.data_dir.as_deref(), args.dry_run);
-        return super::site::restore(&args.from, into, &args.site, args.by, args.output).await;
+        let has_databases = args.data_dir.is_some() || args.site.is_given();
+        let restore = covenant_site::Restore {
+            from: &args.from,
+            data_dir: args.data_dir.as_deref(),
+            dry_run: args.dry_run,
+            loaded: &args.site.loaded,
+            accept_missing: args.site.accept_missing,
+            by: args.by.operator(),
+        };
+        let databases = || {
+            has_databases
+                .then(|| args.site.file.databases(&args.site.databases))
+                .transpose()
+        };
+        return restore.run(databases, args.output).await;
     }
     if args.site.is_given() {
         let why = format!(
@@ -150,7 +187,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<Exit, Failure> {
         );
         return Err(Failure::usage("BACKUP_FILE", why));
     }
-    if args.from.with_file_name(super::site::MANIFEST).exists() {
+    if args.from.with_file_name(covenant_site::MANIFEST).exists() {
         say(
             "warning: this file seems to be part of a site's backup; to restore the databases too, give its directory",
         );
@@ -206,7 +243,7 @@ pub(crate) async fn relocate(args: MoveArgs) -> Result<Exit, Failure> {
             return Ok(Exit::Negative);
         }
         let mut file = NewFile::create(path)?;
-        let backup = file.copy_stopped(directory, true).await?;
+        let backup = copy_stopped(&file, directory, true).await?;
         file.protect()?;
         // Retire first: the file must not get its final name while the old directory can still start.
         stopped.retire(&backup.header.role)?;

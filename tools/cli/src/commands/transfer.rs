@@ -80,7 +80,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let again = again(&args, &id, created);
     let outcome = args
         .send
-        .send((id, created), branches(&args), event.as_slice(), &again)
+        .send(id, created, branches(&args), event.as_slice(), &again)
         .await?;
     say_held(&args, &outcome);
     Ok(tx::exit(&outcome))

@@ -1,6 +1,7 @@
 //! Shows the applications' databases and their branches, as the agents report them.
 
-use covenant_agent::xa::{RESOURCE_SERVER, XaId};
+use covenant_agent::ServerKind;
+use covenant_agent::xa::XaId;
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, column};
 use covenant_proto::v1::{Database, DatabaseBranch, DatabaseBranchState as State};
@@ -38,7 +39,7 @@ pub const BRANCHES: &[Column] = &[
 
 /// Whether it is an XA resource, whose branches the application finishes, and no proof confirms.
 pub fn is_resource(one: &Database) -> bool {
-    one.server == RESOURCE_SERVER
+    ServerKind::of(&one.server) == ServerKind::Resource
 }
 
 /// Beyond so many databases, the problems come first in the status and on the page.
@@ -108,7 +109,7 @@ pub fn sql_id(one: &DatabaseBranch, databases: &[Database]) -> Option<String> {
             .server,
     )?;
     let id = XaId::parse(&one.xa_id).filter(|_| !one.transaction_id.is_empty())?;
-    Some(match server.starts_with("PostgreSQL") {
+    Some(match ServerKind::of(&server) == ServerKind::Postgres {
         true => format!("'{}'", id.for_postgres()),
         false => id.for_mysql(),
     })

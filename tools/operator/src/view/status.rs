@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, Table, column};
+use covenant_proto::sentences::Outage;
 use covenant_proto::v1;
 use serde_json::json;
 
@@ -253,14 +254,11 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
         ),
         ("UNDECIDABLE", ..) => in_doubt::ASK_PARTICIPANT.to_owned(),
         ("COMMITS_LOST" | "LOG_REPLACED", ..) => format!("covenant reconcile{endpoint}"),
-        ("DATABASE_UNAVAILABLE", _, name) if need.detail.starts_with("a replica ") => {
-            format!("covenant in-doubt {}{endpoint}", option("--participant", name))
-        }
-        // The server is sound, so a check of it finds nothing.
-        ("DATABASE_UNAVAILABLE", ..) if AFTER_A_RESTORE.iter().any(|words| need.detail.contains(words)) => {
-            "covenant explain COMMITS_LOST".to_owned()
-        }
-        ("DATABASE_UNAVAILABLE", ..) => "covenant database check URL".to_owned(),
+        ("DATABASE_UNAVAILABLE", _, name) => match Outage::of(need) {
+            Outage::ScanFailed => format!("covenant in-doubt {}{endpoint}", option("--participant", name)),
+            Outage::OtherCopy => "covenant explain COMMITS_LOST".to_owned(),
+            _ => "covenant database check URL".to_owned(),
+        },
         (
             "IN_DOUBT_TOO_LONG"
             | "ABORT_UNCONFIRMED"
@@ -282,15 +280,6 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
         (_, id, _) => format!("covenant tx show{endpoint} -- {}", quoted(id)),
     }
 }
-
-/// What an agent says of a database that was restored, or is another copy.
-const AFTER_A_RESTORE: [&str; 5] = [
-    "STATE_ROLLED_BACK",
-    "LINEAGE_CHANGED",
-    "OTHER_SITE",
-    "lacks the agent's tables",
-    "tables were replaced",
-];
 
 #[cfg(test)]
 mod tests {

@@ -13,6 +13,7 @@ use covenant_operator::branches::{self, Action, AtPeer, Row};
 use covenant_operator::databases::evidence::Evidence;
 use covenant_operator::databases::manual;
 use covenant_operator::{orders, participant_client, search, view};
+use covenant_reconcile::Advice;
 use futures_util::future::{join_all, try_join_all};
 use serde_json::json;
 
@@ -394,7 +395,11 @@ async fn correct(visit: &Visit) -> Result<Vec<Step>> {
         .iter()
         .filter(|one| json!(one)["correction"] == id)
         .flat_map(|one| &one.next);
-    let Some(words) = proposed.find_map(|next| shlex::split(next.strip_prefix("covenant transfer ")?)) else {
+    let words = proposed.find_map(|next| match Advice::of(next) {
+        Advice::Transfer(arguments) => shlex::split(arguments),
+        _ => None,
+    });
+    let Some(words) = words else {
         return Ok(Vec::new());
     };
     let value = |flag: &str| {

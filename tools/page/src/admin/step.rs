@@ -9,6 +9,7 @@ use covenant_notify::{Notification, State};
 use covenant_operator::branches::{self, Action};
 use covenant_operator::databases::manual;
 use covenant_operator::orders::{self, COMMAND_TIMEOUT, Terms};
+use covenant_proto::sentences::is_about_consumer;
 
 use crate::fields::Fields;
 use crate::session::Session;
@@ -173,12 +174,10 @@ impl Step {
     /// Whether anybody has reset or deleted the consumer since the dry run. The etag is the audit's length at that time.
     async fn was_moved(&self, session: &Session) -> Result<bool> {
         let mut from = self.etag.parse().map_err(|_| changed())?;
-        let start = format!("{}: ", self.subject);
         loop {
             let entries = audit::entries(session, None, from, 100).await?;
             let mut commands = entries.iter().flat_map(|one| &one.order);
-            let is_moved =
-                commands.any(|one| one.order.ends_with("Consumer") && one.before.starts_with(&start));
+            let is_moved = commands.any(|one| is_about_consumer(&one.order, &one.before, &self.subject));
             if is_moved || entries.is_empty() {
                 return Ok(is_moved);
             }

@@ -5,6 +5,7 @@ use covenant_kit::READ_TIMEOUT;
 use covenant_kit::table::{Column, cell, column};
 use covenant_operator::view::{self, audit, lists, status};
 use covenant_operator::{orders::is_unjudged, states};
+use covenant_reconcile::Advice;
 use serde_json::json;
 
 use super::{PAGE_SIZE, ask_participants, losses, needs, per_participant, whole, window};
@@ -164,16 +165,13 @@ pub(super) async fn books(visit: &Visit) -> Result<Page> {
             ("id", &*cell(&json!(one)["correction"])),
             ("since", visit.query.get("since").trim()),
         ];
-        let next = one
-            .next
-            .iter()
-            .flat_map(|next| match next.starts_with("covenant transfer") {
-                true => buttons(visit, "correct", &about).pieces,
-                false if next.starts_with("covenant heuristic") => {
-                    vec![Piece::link("Then forget the heuristic", "/heuristics")]
-                }
-                false => vec![Piece::Note(next.clone())],
-            });
+        let next = one.next.iter().flat_map(|next| match Advice::of(next) {
+            Advice::Transfer(_) => buttons(visit, "correct", &about).pieces,
+            Advice::Heuristic => {
+                vec![Piece::link("Then forget the heuristic", "/heuristics")]
+            }
+            Advice::Other => vec![Piece::Note(next.clone())],
+        });
         row_with("difference", covenant_reconcile::DIFFERENCES, one, next.collect())
     });
     let ledgers = ledgers.join(", ");

@@ -24,7 +24,8 @@ fn missing(withheld: Option<i64>, elsewhere: i64, is_whole: bool) -> Difference 
     let (attempt, elsewhere) = (("T", Some(Xid::default())), effect(&[("alice", elsewhere)]));
     Difference::missing(
         "b",
-        attempt,
+        attempt.0,
+        attempt.1,
         withheld.as_ref().map(legs::effect_legs),
         &elsewhere.movements,
         is_whole,

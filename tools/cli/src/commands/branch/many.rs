@@ -28,7 +28,8 @@ const COLUMNS: &[Column] = &[
 
 /// Without `wanted`, each branch ends as it did at the peers. With `else_abort`, one that no peer has ended is aborted.
 pub(super) async fn run(
-    (target, url): (&Target, &str),
+    target: &Target,
+    url: &str,
     selection: &Selection,
     wanted: Option<Action>,
     peers: &[String],

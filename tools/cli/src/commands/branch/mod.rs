@@ -152,7 +152,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     };
     match (target.participant_endpoint.as_deref(), selection.single(), action) {
         (Some(url), Some(name), Some(action)) if peers.is_empty() => one(&target, url, name, action).await,
-        (Some(url), ..) => many::run((&target, url), &selection, action, &peers, else_abort).await,
+        (Some(url), ..) => many::run(&target, url, &selection, action, &peers, else_abort).await,
         (None, _, Some(action)) => database::run(&target, &selection, action).await,
         (None, _, None) => Err(Failure::usage(
             "PEERS",

@@ -10,7 +10,7 @@ use covenant_kit::secrets;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use crate::commands::{first_start, serve, site};
+use crate::commands::{first_start, serve};
 use crate::exit::{Exit, Failure};
 use crate::init::{Init, lacks_store};
 use crate::output::{Output, Table, say};
@@ -228,7 +228,11 @@ async fn databases(settings: &Settings) -> Vec<(String, Checked)> {
     let mut dump_warnings = BTreeMap::new();
     for (seen, warnings) in all.iter_mut().filter_map(|(_, checked)| checked.as_mut().ok()) {
         let warning = dump_warnings.entry(seen.clone());
-        warnings.extend(warning.or_insert_with(|| site::dump_warning(seen)).clone());
+        warnings.extend(
+            warning
+                .or_insert_with(|| covenant_site::dump_warning(seen))
+                .clone(),
+        );
         *seen += " is ready";
     }
     all

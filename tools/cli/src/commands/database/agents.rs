@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use covenant_database::Database;
 use covenant_rules::Name;
+use covenant_site::databases::Databases;
 
 use crate::exit::Failure;
 use crate::settings::{Address, Agents, Process, Settings, addresses, refused};
@@ -57,34 +58,9 @@ pub(super) fn open(name: &str, address: &Address, agents: &Agents) -> Result<(Na
     Ok((name, database.shared_with(agents.shared_with().map_err(refused)?)))
 }
 
-/// The databases that were named.
-pub(crate) struct Databases(pub(super) Vec<(Name, Database)>);
-
-impl Databases {
-    /// The databases of a coordinator.
-    pub(crate) fn of(process: &Process) -> Result<Self, Failure> {
-        let all = process
-            .databases
-            .iter()
-            .map(|(name, address)| open(name, address, &process.agents));
-        Ok(Self(all.collect::<Result<_, _>>()?))
-    }
-
-    pub(crate) fn get(&self, name: &str) -> Result<&Database, Failure> {
-        let found = self.0.iter().find(|(one, _)| one.as_str() == name);
-        found.map(|(_, database)| database).ok_or_else(|| {
-            let why = format!(
-                "the database {name:?} has no URL; give it as NAME=URL, with --database or in COVENANT_DATABASES, or give --config"
-            );
-            Failure::usage("DATABASE_URL", why)
-        })
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Database)> {
-        self.0.iter().map(|(name, database)| (name.as_str(), database))
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.0.len()
-    }
+/// Opens the databases of a coordinator.
+pub(crate) fn open_all(process: &Process) -> Result<Databases, Failure> {
+    let all = process.databases.iter();
+    let opened = all.map(|(name, address)| open(name, address, &process.agents));
+    Ok(Databases(opened.collect::<Result<_, _>>()?))
 }

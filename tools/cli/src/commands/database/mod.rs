@@ -18,7 +18,7 @@ use crate::output::{Output, write};
 use crate::servers;
 use crate::settings::AgentArgs;
 use crate::stop::{StopArgs, on_hangup, unless_stopped};
-pub(crate) use agents::{Databases, FileArgs};
+pub(crate) use agents::{FileArgs, open_all};
 pub(crate) use running::{Change, Running};
 
 #[derive(clap::Subcommand)]

@@ -3,13 +3,14 @@
 use covenant_database::snapshot::{Reader, Rows};
 use covenant_kit::table::csv_cell;
 use covenant_kit::text_file;
+use covenant_site::databases::failed;
 use futures_util::future::{join_all, try_join_all};
 use serde::Serialize;
 
 use super::FileArgs;
 use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
-use crate::holds::{HoldArgs, failed};
+use crate::holds::HoldArgs;
 use crate::output::{Output, Table, say, write};
 use crate::parse::time_text;
 use crate::progress::Progress;

@@ -4,30 +4,25 @@ use std::ffi::OsString;
 use std::process::Stdio;
 use std::time::Duration;
 
-use covenant_database::quiet::{self, Position, Quiet};
+use covenant_database::quiet::{Position, Quiet};
 use covenant_kit::table::{Table, column};
-use futures_util::future::try_join_all;
+use covenant_site::databases::{begin_quiet, not_quiet};
 use memchr::memmem;
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 use tokio::sync::Notify;
 
-use super::{Databases, FileArgs};
+use super::FileArgs;
 use crate::exit::{Exit, Failure};
-use crate::holds::refuse_pooler;
 use crate::output::{Output, say};
 use crate::parse::duration;
-use crate::progress::Progress;
 
 /// No transaction lasts longer, so all that wait would have aborted.
 const MAX_LIMIT: Duration = Duration::from_secs(60);
 
 /// How long it tries to get quiet.
 const MAX_WAIT: Duration = Duration::from_secs(3_600);
-
-/// How many transactions of one database a message names.
-const MAX_NAMED: usize = 10;
 
 /// Make a moment in which no branch is prepared, for a tool that cannot follow XA.
 #[derive(clap::Args)]
@@ -43,7 +38,7 @@ The quiet point ends at its limit, and within 2 s if this program or its host di
 With -o json, the result follows its output. See docs/operating/tasks.md.
 
 Exit codes:
-  0   the whole span was quiet, and COMMAND succeeded
+  0   the databases were quiet the whole time, and COMMAND succeeded
   1   COMMAND failed, or a database refused a statement
   2   an argument is wrong, or COMMAND cannot be started
   4   a database was not reached
@@ -104,10 +99,10 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     }
     names.sort_unstable();
     names.dedup();
-    let mut quiet = begin(&databases, &names, args.wait).await?;
-    let positions = quiet.positions().await.map_err(failed)?;
+    let mut quiet = begin_quiet(&databases, &names, args.wait).await?;
+    let positions = quiet.positions().await.map_err(not_quiet)?;
     match args.command.split_first() {
-        None => quiet.cover(args.limit, async {}).await.map_err(failed)?,
+        None => quiet.cover(args.limit, async {}).await.map_err(not_quiet)?,
         Some((program, arguments)) => {
             cover_command(quiet, Command::new(program).args(arguments), &args).await?
         }
@@ -128,23 +123,6 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Returns when the databases with these names are quiet.
-pub(crate) async fn begin(
-    databases: &Databases,
-    names: &[&str],
-    patience: Duration,
-) -> Result<Quiet, Failure> {
-    if names.is_empty() {
-        let why = "no database has an address; give NAME=URL, with --database or in COVENANT_DATABASES, or give --config";
-        return Err(Failure::usage("DATABASE_URL", why));
-    }
-    let named = names.iter().map(|name| Ok((*name, databases.get(name)?)));
-    let (named, progress) = (named.collect::<Result<Vec<_>, Failure>>()?, Progress::default());
-    try_join_all(named.iter().map(|(name, database)| refuse_pooler(name, database))).await?;
-    progress.show("waiting for the prepared branches to end");
-    Quiet::begin(named, patience).await.map_err(failed)
-}
-
 async fn cover_command(quiet: Quiet, command: &mut Command, args: &Args) -> Result<(), Failure> {
     let program = args.command[0].to_string_lossy();
     if args.until.is_some() {
@@ -163,7 +141,7 @@ async fn cover_command(quiet: Quiet, command: &mut Command, args: &Args) -> Resu
         covered.inspect_err(|error| say(&format!("warning: {error}; waiting for the end of {program}")))
     };
     let (ended, covered) = tokio::join!(run, cover);
-    covered.map_err(failed)?;
+    covered.map_err(not_quiet)?;
     ended.map_err(|why| {
         Failure::new(
             Exit::Negative,
@@ -197,30 +175,4 @@ async fn follow(mut child: Child, mut text: Option<&str>, passed: &Notify) -> Re
     let status = child.wait().await.map_err(|error| error.to_string())?;
     copied.map_err(|error| format!("its output cannot be written: {error}"))?;
     status.success().then_some(()).ok_or_else(|| status.to_string())
-}
-
-pub(crate) fn failed(error: quiet::Error) -> Failure {
-    match error {
-        quiet::Error::Database(name, error) => {
-            crate::holds::failed(covenant_database::snapshot::Error::Database(name, error))
-        }
-        quiet::Error::Busy(databases) => {
-            let describe = |(name, ids): &(String, Vec<String>)| match ids.len() {
-                0 => format!(
-                    "in {name}, another session keeps a lock on the table of proofs, as a second quiet point does"
-                ),
-                count => format!(
-                    "in {name}, the transactions in the way ({count}) are {}",
-                    ids[..count.min(MAX_NAMED)].join(", ")
-                ),
-            };
-            let why = Vec::from_iter(databases.iter().map(describe)).join("; ");
-            let why = format!("the databases did not get quiet, and the applications go on: {why}");
-            Failure {
-                next: vec!["covenant branch list".into()],
-                ..Failure::new(Exit::WrongState, "STILL_PREPARED", why)
-            }
-        }
-        other => Failure::new(Exit::Unknown, "QUIET_BROKEN", other.to_string()),
-    }
 }

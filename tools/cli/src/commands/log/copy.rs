@@ -6,14 +6,16 @@ use std::sync::Arc;
 use covenant_cluster::{Copier, Error};
 use covenant_kit::secrets;
 use covenant_kit::table::column;
+use covenant_site::log_file::NewFile;
 use serde_json::json;
 
 use crate::admin::agrees;
-use crate::commands::backup_file::{AuditArgs, NewFile, Summary, mebibytes};
+use crate::commands::backup_file::{AuditArgs, Summary, copy_stopped, download};
 use crate::commands::offline::{DirectoryArgs, INTERRUPTED, Report, Scratch};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, Table, say};
 use crate::parse::option;
+use crate::progress::mebibytes;
 use crate::servers::cluster_failure;
 use crate::settings::ConfigArgs;
 use crate::stop::{Stop, unless_stopped};
@@ -232,12 +234,12 @@ async fn back_up(args: &Args, copier: &Arc<Copier>, owner: Option<String>) -> Re
     let replica = Scratch::within(args.scratch.as_deref().unwrap_or(file.folder))?;
     let directory = replica.path().join("replica");
     let backup = match (catch_up(copier, &directory).await?, owner) {
-        (Ok(()), _) => file.copy_stopped(&directory, false).await?,
+        (Ok(()), _) => copy_stopped(&file, &directory, false).await?,
         (Err(Error::NoPeer(_)), Some(owner)) => {
             say(&format!(
                 "the store did not give the log's history, so {owner} is asked; if it has stopped, use `covenant backup --data-dir`"
             ));
-            file.download(&owner, "coordinator").await?
+            download(&file, &owner, "coordinator").await?
         }
         (Err(error), _) => return Err(failure(error)),
     };

@@ -69,7 +69,7 @@ leaves the ledgers' part of the same transaction alone.
 A second table has each affected transaction, with its key and the databases that have it and lack it:
 
   LOST       it committed, and a database lacks it; correct the data, then run `covenant reconcile settle`
-  UNKNOWN    a span of time or a transaction that may be lost, or a lost log; check, and settle it in the same way
+  UNKNOWN    a time range or a transaction that may be lost, or a lost log; check, and settle it in the same way
   HALF_DONE  its decision is lost, but a proof or a key shows that it committed; use `covenant branch resolve`
   UNDECIDED  its decision is lost, and no database shows that it committed
 

@@ -82,7 +82,7 @@ pub(super) fn read(path: &str, set: &SetArgs, id: &str) -> Result<Read, Failure>
         })?;
         let names = file.steps.iter().map(|step| step.value.name.clone()).collect();
         let has_http = file.steps.iter().any(|step| step.value.has_http());
-        let scope = scope((&file.inputs, &source), set, ("saga.id", id), names, has_http)?;
+        let scope = scope(&file.inputs, &source, set, ("saga.id", id), names, has_http)?;
         let payloads = |shortens_numbers| Payloads {
             source: &source,
             shortens_numbers,
@@ -110,7 +110,7 @@ pub(crate) fn read_transaction(path: &str, set: &SetArgs, id: &str) -> Result<St
             Some(Kind::Saga) => "it has `steps`, so it is a saga and not one transaction; start it with `covenant saga start`".into(),
             _ => why,
         })?;
-        let scope = scope((&work.inputs.take(), &source), set, ("transaction.id", id), BTreeSet::new(), work.is_http())?;
+        let scope = scope(&work.inputs.take(), &source, set, ("transaction.id", id), BTreeSet::new(), work.is_http())?;
         let work = work.build(Payloads {
             source: &source,
             shortens_numbers: false,

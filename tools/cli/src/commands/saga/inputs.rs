@@ -78,7 +78,8 @@ pub(super) fn declared<'de, D: Deserializer<'de>>(from: D) -> Result<Inputs, D::
 
 /// What the placeholders of a file can name. `id` is the name of the id's placeholder, and the id.
 pub(super) fn scope(
-    (inputs, source): (&Inputs, &str),
+    inputs: &Inputs,
+    source: &str,
     set: &SetArgs,
     id: (&'static str, &str),
     steps: BTreeSet<String>,

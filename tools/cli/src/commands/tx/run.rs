@@ -52,7 +52,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let again = format!("covenant tx run{options} {dashes}{}", quoted(&args.file));
     let outcome = args
         .send
-        .send((id, created), branches.collect(), &work.events, &again)
+        .send(id, created, branches.collect(), &work.events, &again)
         .await?;
     for participant in outcome.unconfirmed_aborts() {
         say(&format!(

@@ -98,7 +98,8 @@ impl SendArgs {
     /// `again` is the command line that repeats the call.
     pub(crate) async fn send(
         &self,
-        (id, created): (String, UnixMillis),
+        id: String,
+        created: UnixMillis,
         branches: Vec<Branch>,
         events: &[Event],
         again: &str,

@@ -6,11 +6,11 @@ use covenant_client::Client;
 use covenant_database::Database;
 use covenant_database::snapshot::{Holder, Reader};
 use covenant_rules::coordinator::MAX_HOLD_MS;
+use covenant_site::databases::failed;
 
 use super::Result;
 use super::stores::{COUNT_ORDERS, ORDERS, STOCK, SUM_STOCK};
 use crate::exit::Failure;
-use crate::holds::failed;
 
 pub(super) struct Report(Vec<Reader>);
 

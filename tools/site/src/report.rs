@@ -1,15 +1,31 @@
 //! Shows the result of a site's restore: the backup, what lies outside it, and what is left to do.
 
 use covenant_coordinator::Site;
+use covenant_kit::exit::{Exit, Failure};
+use covenant_kit::output::{Output, say, write};
 use covenant_kit::table::{Table, column};
 use covenant_rules::Name;
 use serde::Serialize;
 
-use super::manifest::{Dumped, Manifest, Outside};
-use super::missing::{Missing, commented};
-use super::target::Target;
-use crate::exit::{Exit, Failure};
-use crate::output::{Output, say, write};
+use crate::manifest::{Dumped, Manifest, Outside};
+use crate::missing::{Missing, commented};
+use crate::target::Target;
+
+/// The kinds of what a restore does not take back, each with the consequence.
+const PARTICIPANT: [&str; 2] = [
+    "participant",
+    "it may have later transactions; reconcile it, or retire its name",
+];
+const RESOURCE: [&str; 2] = [
+    "XA resource",
+    "it keeps its later work, and later prepared branches need an operator",
+];
+const SERVICE: [&str; 2] = ["service", "it keeps the effects of later actions"];
+const HTTP_SERVICE: [&str; 2] = ["HTTP service", "it keeps the effects of later requests"];
+const CONSUMER: [&str; 2] = [
+    "consumer",
+    "its position goes back, and it may have delivered events that are now undone",
+];
 
 #[derive(Serialize)]
 struct Report<'a> {
@@ -32,46 +48,28 @@ struct Setting<'a> {
 }
 
 fn outside(manifest: &Manifest, site: &Site) -> Vec<Outside> {
-    let mut outside = Vec::new();
-    let mut add = |kind, names: Vec<String>, consequence| {
-        outside.extend(names.into_iter().map(|name| Outside {
+    let texts = |names: &[Name]| names.iter().map(Name::to_string).collect();
+    let kinds: [(_, Vec<String>); _] = [
+        (PARTICIPANT, texts(&site.participants)),
+        (RESOURCE, texts(&site.resources)),
+        (SERVICE, site.services.clone()),
+        (HTTP_SERVICE, Vec::from_iter(site.http_services.clone())),
+        (CONSUMER, site.consumers.clone()),
+    ];
+    let of_log = kinds.into_iter().flat_map(|([kind, consequence], names)| {
+        names.into_iter().map(move |name| Outside {
             kind,
             name,
             consequence,
-        }));
-    };
-    let texts = |names: &[Name]| names.iter().map(Name::to_string).collect();
-    add(
-        "participant",
-        texts(&site.participants),
-        "it may have later transactions; reconcile it, or retire its name",
-    );
-    add(
-        "XA resource",
-        texts(&site.resources),
-        "it keeps its later work, and later prepared branches need an operator",
-    );
-    add(
-        "service",
-        site.services.clone(),
-        "it keeps the effects of later actions",
-    );
-    add(
-        "HTTP service",
-        Vec::from_iter(site.http_services.clone()),
-        "it keeps the effects of later requests",
-    );
-    add(
-        "consumer",
-        site.consumers.clone(),
-        "its position goes back, and it may have delivered events that are now undone",
-    );
-    outside.extend(manifest.databases.iter().flat_map(Dumped::outside));
-    outside
+        })
+    });
+    let of_dumps = manifest.databases.iter().flat_map(Dumped::outside);
+    of_log.chain(of_dumps).collect()
 }
 
-pub(super) fn show(
-    (manifest, site): (&Manifest, &Site),
+pub(crate) fn show(
+    manifest: &Manifest,
+    site: &Site,
     targets: &[Target],
     missing: &[Missing],
     dry_run: bool,
@@ -94,12 +92,8 @@ pub(super) fn show(
         ));
     }
     let settings = targets.iter().flat_map(|target| {
-        let database = &target.dumped.name;
-        target
-            .outline
-            .settings
-            .iter()
-            .map(|statement| Setting { database, statement })
+        let (database, all) = (&target.dumped.name, target.outline.settings.iter());
+        all.map(|statement| Setting { database, statement })
     });
     let report = Report {
         manifest,
@@ -139,7 +133,7 @@ pub(super) fn show(
 }
 
 /// Reports a failure as every command does, and adds what is missing.
-pub(super) fn fail(failure: Failure, missing: &[Missing], output: Output) -> Result<Exit, Failure> {
+pub(crate) fn fail(failure: Failure, missing: &[Missing], output: Output) -> Result<Exit, Failure> {
     match output.is_for_programs() {
         true => output.one(&failure.view().with("missing", missing), |_| Vec::new())?,
         false => drop(write(&String::from_iter(missing.iter().map(Missing::text)))?),

@@ -15,7 +15,7 @@ const STOP_MARGIN_MS: u64 = 5_000;
 
 /// Options that stop a server without a signal.
 #[derive(clap::Args, Clone, Copy)]
-pub(crate) struct StopArgs {
+pub struct StopArgs {
     /// Stop, as on SIGTERM, when stdin is closed. A parent that holds the pipe closes it however it exits.
     #[arg(long, hide = true)]
     stop_with_stdin: bool,
@@ -23,7 +23,7 @@ pub(crate) struct StopArgs {
 
 impl StopArgs {
     /// Starts listening for signals and, with `--stop-with-stdin`, for the end of stdin.
-    pub(crate) fn start(self) -> Result<Stop, Failure> {
+    pub fn start(self) -> Result<Stop, Failure> {
         // Log rotation sends SIGHUP to every server. Tokio keeps its handler after the listener is dropped.
         drop(listen(SignalKind::hangup())?);
         let ended = Arc::new(Notify::new());
@@ -44,9 +44,7 @@ impl StopArgs {
 }
 
 /// Calls `reload` on each SIGHUP, and logs its failure.
-pub(crate) fn on_hangup(
-    reload: impl Fn() -> Result<(), Failure> + Send + Sync + 'static,
-) -> Result<(), Failure> {
+pub fn on_hangup(reload: impl Fn() -> Result<(), Failure> + Send + Sync + 'static) -> Result<(), Failure> {
     let (mut hangup, reload) = (listen(SignalKind::hangup())?, Arc::new(reload));
     tokio::spawn(async move {
         while hangup.recv().await.is_some() {
@@ -70,11 +68,11 @@ fn listen(kind: SignalKind) -> Result<Signal, Failure> {
 
 /// A stop request from SIGTERM or SIGINT. All clones see the same request.
 #[derive(Clone)]
-pub(crate) struct Stop(watch::Receiver<bool>);
+pub struct Stop(watch::Receiver<bool>);
 
 impl Stop {
     /// Listens for the signals from now on.
-    pub(crate) fn on_signal() -> Result<Self, Failure> {
+    pub fn on_signal() -> Result<Self, Failure> {
         Self::on_signal_or(std::future::pending())
     }
 
@@ -98,13 +96,13 @@ impl Stop {
     }
 
     /// Resolves when a signal came.
-    pub(crate) async fn wait(mut self) {
+    pub async fn wait(mut self) {
         // The sender ends only with the runtime, and then nothing is left to stop.
         let _ = self.0.wait_for(|stopped| *stopped).await;
     }
 
     /// Runs a server until it ends. After a signal, waits at most `bound` plus a margin.
-    pub(crate) async fn bounded<T>(
+    pub async fn bounded<T>(
         self,
         bound: Duration,
         server: impl Future<Output = Result<T, Failure>>,
@@ -124,7 +122,7 @@ impl Stop {
 }
 
 /// Awaits `answer`. Returns `None` if a signal comes first.
-pub(crate) async fn unless_stopped<T>(stop: Stop, answer: impl Future<Output = T>) -> Option<T> {
+pub async fn unless_stopped<T>(stop: Stop, answer: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         answer = answer => Some(answer),
         () = stop.wait() => None,
@@ -132,10 +130,11 @@ pub(crate) async fn unless_stopped<T>(stop: Stop, answer: impl Future<Output = T
 }
 
 /// Lets a command clean up before SIGINT or SIGTERM ends it, with the code that a shell reports for that signal.
-pub(crate) struct DelayedExit(watch::Receiver<()>);
+pub struct DelayedExit(watch::Receiver<()>);
 
 impl DelayedExit {
-    pub(crate) fn start() -> Result<Self, Failure> {
+    /// Listens for the signals from now on.
+    pub fn start() -> Result<Self, Failure> {
         let (mut terminate, mut interrupt) =
             (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
         let (tell, told) = watch::channel(());
@@ -155,12 +154,13 @@ impl DelayedExit {
         Ok(Self(told))
     }
 
-    pub(crate) async fn signalled(&mut self) {
+    /// Completes when a signal has come.
+    pub async fn signalled(&mut self) {
         let _ = self.0.changed().await;
     }
 
     /// Ends the delay. Work that a signal has cut short has no result, and waits here for the exit.
-    pub(crate) async fn end<T>(self, result: Option<T>) -> T {
+    pub async fn end<T>(self, result: Option<T>) -> T {
         drop(self);
         match result {
             Some(result) => result,

@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use covenant_client::{Link, unix_now};
 use covenant_database::Database;
-use covenant_database::snapshot::{Holder, Marker, Point, Recovered, adopt_recovered};
+use covenant_database::snapshot::{Adoption, Holder, Marker, Point, Recovered};
+use covenant_kit::exit::{Exit, Failure};
+use covenant_kit::output::say;
+use covenant_kit::parse::time_text;
 use covenant_kit::table::{Table, column};
 use covenant_proto::v1::{BackupResponse, Stamp};
 use covenant_rules::{Floor, Lineage, UnixMillis};
@@ -15,13 +18,9 @@ use serde_json::json;
 use tokio::sync::{Notify, watch};
 use tonic::Streaming;
 
-use super::programs::connect;
-use crate::commands::backup_file::begin_download;
-use crate::commands::database::{Databases, quiet};
-use crate::exit::{Exit, Failure};
-use crate::holds::failed;
-use crate::output::say;
-use crate::parse::time_text;
+use crate::databases::{Databases, begin_quiet, failed, not_quiet};
+use crate::log_file::begin_download;
+use crate::programs::connect;
 
 /// How long a backup tries to get the databases quiet. A dead application's branches end at their deadline.
 const PATIENCE: Duration = Duration::from_secs(70);
@@ -31,9 +30,9 @@ const MIN_HOLD: Duration = Duration::from_secs(3);
 
 /// What a manifest has about a database without a dump.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Marked {
+pub(crate) struct AtPoint {
     /// The name of its agent.
-    pub(super) name: String,
+    pub(crate) name: String,
     #[serde(flatten)]
     point: Point,
     /// The point's second, as a recovery takes it.
@@ -41,17 +40,21 @@ pub(super) struct Marked {
     /// As text, because many readers of JSON would round it.
     stamp: String,
     /// The ids of the barriers of the services that keep their actions here.
-    pub(super) barriers: Vec<String>,
+    pub(crate) barriers: Vec<String>,
 }
 
-/// A database's name, its connection, and its barriers.
-type Source<'a> = (&'a str, Marker, Vec<String>);
+struct Source<'a> {
+    name: &'a str,
+    marker: Marker,
+    barriers: Vec<String>,
+}
 
-/// Marks one point in all databases. Returns its moment, and the log of that moment.
-pub(super) async fn mark(
-    (holder, link): (&Holder, &Link),
+/// Records one point in all databases. Returns its moment, and the log of that moment.
+pub(crate) async fn record(
+    holder: &Holder,
+    link: &Link,
     databases: &Databases,
-) -> Result<(UnixMillis, Streaming<BackupResponse>, Vec<Marked>), Failure> {
+) -> Result<(UnixMillis, Streaming<BackupResponse>, Vec<AtPoint>), Failure> {
     if holder.max_hold < MIN_HOLD {
         let why = format!(
             "a point includes a whole second, so --no-dumps needs a --max-hold of {MIN_HOLD:?} or more"
@@ -62,33 +65,35 @@ pub(super) async fn mark(
         let mut reader = connect(name, database).await?;
         let barriers = reader.barriers().await.map_err(failed)?;
         reader.close().await;
-        Ok::<_, Failure>((
+        let marker = Marker::connect(name, database).await.map_err(failed)?;
+        Ok::<_, Failure>(Source {
             name,
-            Marker::connect(name, database).await.map_err(failed)?,
+            marker,
             barriers,
-        ))
+        })
     };
     let mut all = try_join_all(databases.iter().map(open)).await?;
-    for (name, marker, _) in &all {
+    for Source { name, marker, .. } in &all {
         (marker.warning.iter()).for_each(|problem| say(&format!("warning: {name}: {problem}")));
     }
     let names = Vec::from_iter(databases.iter().map(|(name, _)| name));
-    let quiet = quiet::begin(databases, &names, PATIENCE).await?;
+    let quiet = begin_quiet(databases, &names, PATIENCE).await?;
     let (released, (is_broken, mut breaks)) = (Notify::new(), watch::channel(false));
     // The hold is never dropped, because commits would then wait for the end of its time.
     let hold = async {
-        let mark = async |stamps| {
+        let record = async |stamps| {
             // As in N8, the log comes first.
-            let marked =
-                async { Ok::<_, Failure>((begin_download(link).await?, mark_all(&mut all, stamps).await?)) };
+            let recorded = async {
+                Ok::<_, Failure>((begin_download(link).await?, record_all(&mut all, stamps).await?))
+            };
             tokio::select! {
                 biased;
                 _ = breaks.wait_for(|is_broken| *is_broken) => Ok(None),
-                marked = marked => marked.map(Some),
+                recorded = recorded => recorded.map(Some),
             }
         };
         let held = holder
-            .during_hold(names.iter().map(ToString::to_string).collect(), mark)
+            .during_hold(names.iter().map(ToString::to_string).collect(), record)
             .await;
         released.notify_one();
         held
@@ -99,36 +104,36 @@ pub(super) async fn mark(
         covered
     };
     let (held, covered): (Result<_, Failure>, _) = tokio::join!(hold, cover);
-    join_all(all.into_iter().map(|(_, marker, _)| marker.close())).await;
-    let (moment, marked) = held?;
-    covered.map_err(quiet::failed).map_err(|mut failure| {
+    join_all(all.into_iter().map(|one| one.marker.close())).await;
+    let (moment, recorded) = held?;
+    covered.map_err(not_quiet).map_err(|mut failure| {
         failure.message += ". If the coordinator or a database was slow, try again or raise --max-hold";
         failure
     })?;
-    let (log, marked) = marked.expect("the quiet point has lasted");
-    Ok((moment, log, marked))
+    let (log, recorded) = recorded.expect("the quiet point has lasted");
+    Ok((moment, log, recorded))
 }
 
-async fn mark_all(all: &mut [Source<'_>], stamps: Vec<Stamp>) -> Result<Vec<Marked>, Failure> {
+async fn record_all(all: &mut [Source<'_>], stamps: Vec<Stamp>) -> Result<Vec<AtPoint>, Failure> {
     let label = unix_now();
     let begun = all.iter_mut().zip(&stamps);
-    let points = join_all(begun.map(|((_, marker, _), stamp)| marker.mark(stamp.value, label))).await;
+    let points = join_all(begun.map(|(one, stamp)| one.marker.mark(stamp.value, label))).await;
     let points: Vec<_> = Result::from_iter(points).map_err(failed)?;
-    let end = async |(((name, marker, barriers), stamp), point): ((&mut Source<'_>, Stamp), Point)| {
-        Ok(Marked {
-            name: (*name).to_owned(),
+    let end = async |((source, stamp), point): ((&mut Source<'_>, Stamp), Point)| {
+        Ok(AtPoint {
+            name: source.name.to_owned(),
             // PostgreSQL takes neither a T nor a Z in its configuration.
             time: time_text(point.time_ms).replace('T', " ").replace(".000Z", "+00"),
-            point: marker.end(stamp.value, point).await.map_err(failed)?,
+            point: source.marker.end(stamp.value, point).await.map_err(failed)?,
             stamp: stamp.value.to_string(),
-            barriers: barriers.clone(),
+            barriers: source.barriers.clone(),
         })
     };
     Result::from_iter(join_all(all.iter_mut().zip(stamps).zip(points).map(end)).await)
 }
 
-impl Marked {
-    pub(super) fn table(all: &[Self], wide: bool) -> Table {
+impl AtPoint {
+    pub(crate) fn table(all: &[Self], wide: bool) -> Table {
         let columns = [
             column("DATABASE", "name"),
             column("RESTORE POINT", "restore_point"),
@@ -136,11 +141,10 @@ impl Marked {
             column("POSITION", "position"),
             column("TIME", "time"),
         ];
-        let row = |Self {
-                       name, point, time, ..
-                   }: &Self| {
-            json!({"name": name, "restore_point": point.restore_point, "file": point.position.file,
-                "position": point.position.position, "time": time})
+        let row = |one: &Self| {
+            let place = &one.point.position;
+            json!({"name": one.name, "restore_point": one.point.restore_point, "file": place.file,
+                "position": place.position, "time": one.time})
         };
         Table::of(&columns, all.iter().map(row), wide)
     }
@@ -158,31 +162,27 @@ impl Marked {
     }
 }
 
-/// A database that is at its point.
-pub(super) struct AtPoint<'a> {
+/// A database that has been recovered to its point.
+pub(crate) struct Recovery<'a> {
     name: &'a str,
     /// The identity that it will have.
-    pub(super) identity: Lineage,
+    pub(crate) identity: Lineage,
     database: &'a Database,
     stamp: i64,
     seed: u128,
 }
 
 /// Fails unless every database is at its point, and names all that are not. It changes nothing.
-pub(super) async fn check<'a>(
-    all: &'a [Marked],
+pub(crate) async fn check<'a>(
+    all: &'a [AtPoint],
     databases: &'a Databases,
-) -> Result<Vec<AtPoint<'a>>, Failure> {
+) -> Result<Vec<Recovery<'a>>, Failure> {
     let (mut found, mut wrong, mut metadata) = (Vec::new(), Vec::new(), BTreeMap::new());
-    for marked in all {
-        let (name, seed) = (&*marked.name, uuid::Uuid::new_v4().as_u128());
-        let no_number = |_| {
-            Failure::usage(
-                "BACKUP_FILE",
-                format!("the stamp of {name} in the manifest is no number"),
-            )
-        };
-        let (database, stamp) = (databases.get(name)?, marked.stamp.parse().map_err(no_number)?);
+    for recorded in all {
+        let (name, seed) = (&*recorded.name, uuid::Uuid::new_v4().as_u128());
+        let why = format!("the stamp of {name} in the manifest is no number");
+        let no_number = |_| Failure::usage("BACKUP_FILE", why);
+        let (database, stamp) = (databases.get(name)?, recorded.stamp.parse().map_err(no_number)?);
         let mut reader = connect(name, database).await.map_err(|mut failure| {
             if failure.exit == Exit::NeverSent {
                 failure.message +=
@@ -190,7 +190,10 @@ pub(super) async fn check<'a>(
             }
             failure
         })?;
-        let recovered = reader.compare_with(stamp, &marked.point).await.map_err(failed)?;
+        let recovered = reader
+            .compare_with(stamp, &recorded.point)
+            .await
+            .map_err(failed)?;
         let identity = reader.identity_for(seed).await.map_err(failed)?;
         reader.close().await;
         let (word, why) = match recovered {
@@ -200,7 +203,7 @@ pub(super) async fn check<'a>(
                         "warning: an earlier restore has taken {name}; a new one makes that one's directory useless"
                     ));
                 }
-                found.push(AtPoint {
+                found.push(Recovery {
                     name,
                     identity,
                     database,
@@ -213,24 +216,27 @@ pub(super) async fn check<'a>(
             Recovered::Late => ("late", "stopped late, or is the original"),
             _ => ("used", "has worked with a coordinator since its recovery"),
         };
-        wrong.push(format!("{name} {why}: recover it to {}. ", marked.targets()));
+        wrong.push(format!("{name} {why}: recover it to {}. ", recorded.targets()));
         metadata.insert(name.to_owned(), word.to_owned());
     }
-    let failure = Failure::new(
-        Exit::WrongState,
-        "WRONG_POINT",
-        wrong.concat() + "Nothing was changed",
-    );
-    wrong
-        .is_empty()
-        .then_some(found)
-        .ok_or(Failure { metadata, ..failure })
+    let why = wrong.concat() + "Nothing was changed";
+    let failure = Failure::new(Exit::WrongState, "WRONG_POINT", why);
+    wrong.is_empty().ok_or(Failure { metadata, ..failure })?;
+    Ok(found)
 }
 
-impl AtPoint<'_> {
-    /// `former` is the backup's log, and a mark above the database's last commit in it.
-    pub(super) async fn adopt(&self, former: (Lineage, Floor)) -> Result<(), Failure> {
-        let adopted = adopt_recovered(self.name, self.database, (self.stamp, self.seed), former).await;
+impl Recovery<'_> {
+    /// `former` is the backup's log, and `mark` is above the database's last commit in it.
+    pub(crate) async fn adopt(&self, former: Lineage, mark: Floor) -> Result<(), Failure> {
+        let (stamp, seed) = (self.stamp, self.seed);
+        let adopted = Adoption {
+            stamp,
+            seed,
+            former,
+            mark,
+        }
+        .of_recovered(self.name, self.database)
+        .await;
         adopted.map_err(|error| {
             let mut failure = failed(error);
             failure.message += ". The site is not restored; run the command again";

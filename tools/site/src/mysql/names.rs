@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A table may have its database's name, so only a qualified name that the dump defines refers to the database.
 #[derive(Default)]
-pub(super) struct Names {
+pub(crate) struct Names {
     defined: BTreeSet<String>,
     /// The names that follow the database's name and a dot, each with its first line.
     qualified: BTreeMap<String, usize>,
@@ -14,13 +14,13 @@ pub(super) struct Names {
 
 impl Names {
     /// The first line that names the database.
-    pub(super) fn first_use(&self) -> Option<usize> {
+    pub(crate) fn first_use(&self) -> Option<usize> {
         let uses = self.defined.iter().filter_map(|name| self.qualified.get(name));
         uses.chain(&self.altered).min().copied()
     }
 
     /// Takes a line that has no rows. The database's name must be in lower case.
-    pub(super) fn read(&mut self, line: &str, number: usize, database: &str) {
+    pub(crate) fn read(&mut self, line: &str, number: usize, database: &str) {
         let text = line.to_lowercase().replace(['`', '"'], "");
         let is_letter = |one: char| one.is_alphanumeric() || one == '_';
         let first_word =

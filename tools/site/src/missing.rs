@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use serde::Serialize;
 
-use super::outline::{Object, Outline, POSITION, ROWS};
+use crate::outline::{Object, Outline, POSITION, ROWS};
 
 /// The kind of a failure that belongs to no known object.
-pub(super) const STATEMENT: &str = "statement";
+pub(crate) const STATEMENT: &str = "statement";
 
 /// The kind of what a server lacks outside the dump.
 const PREREQUISITE: &str = "prerequisite";
@@ -59,7 +59,7 @@ const OWN: [&str; 13] = [
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Weight {
+pub(crate) enum Weight {
     /// The site can serve without it.
     Optional,
     /// The site serves without it only if an operator accepts that.
@@ -69,17 +69,17 @@ pub(super) enum Weight {
 }
 
 #[derive(Clone, Serialize)]
-pub(super) struct Missing {
-    pub(super) database: String,
-    pub(super) kind: String,
-    pub(super) name: String,
-    pub(super) weight: Weight,
-    pub(super) error: String,
+pub(crate) struct Missing {
+    pub(crate) database: String,
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    pub(crate) weight: Weight,
+    pub(crate) error: String,
     statement: String,
 }
 
 impl Missing {
-    pub(super) fn new(database: &str, object: &Object, error: &str) -> Self {
+    pub(crate) fn new(database: &str, object: &Object, error: &str) -> Self {
         let kind = &*object.kind;
         let mut missing = Self {
             database: database.into(),
@@ -101,7 +101,7 @@ impl Missing {
         missing
     }
 
-    pub(super) fn prerequisite(database: &str, error: &str) -> Self {
+    pub(crate) fn prerequisite(database: &str, error: &str) -> Self {
         Self::new(database, &Object::new(PREREQUISITE, "", ""), error)
     }
 
@@ -122,13 +122,13 @@ impl Missing {
             .any(|name| OWN.contains(&name))
     }
 
-    pub(super) fn title(&self) -> String {
+    pub(crate) fn title(&self) -> String {
         let title = format!("{}: {} {}", self.database, self.kind, self.name);
         title.trim_end().replace(char::is_control, " ")
     }
 
     /// As a comment and a statement, for the database's own client.
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let weight = match self.weight {
             Weight::Optional => "optional",
             Weight::Guard => "guard",
@@ -142,7 +142,7 @@ impl Missing {
 }
 
 /// What the dump of a copy lacks of the backup's.
-pub(super) fn compare(dump: &Outline, copy: &Outline, database: &str) -> Vec<Missing> {
+pub(crate) fn compare(dump: &Outline, copy: &Outline, database: &str) -> Vec<Missing> {
     let copies: HashMap<_, _> = copy
         .objects
         .iter()
@@ -181,7 +181,7 @@ pub(super) fn compare(dump: &Outline, copy: &Outline, database: &str) -> Vec<Mis
 }
 
 /// Text from a database must not send escape sequences to a terminal.
-pub(super) fn commented(comment: &str, statements: &str) -> String {
+pub(crate) fn commented(comment: &str, statements: &str) -> String {
     let text = format!("\n-- {}\n{statements}", comment.replace('\n', "\n-- "));
     text.trim_end()
         .replace(|one: char| one.is_control() && !"\n\t".contains(one), " ")

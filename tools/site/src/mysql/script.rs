@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use covenant_database::snapshot::Need;
 
 use super::names::Names;
-use super::outline::{Object, Outline, POSITION, ROWS};
+use crate::outline::{Object, Outline, POSITION, ROWS};
 
 /// Room for the start of an INSERT, which MariaDB's dumps put on a line of its own.
 const HEAD_BYTES: usize = 4_096;
@@ -16,11 +16,11 @@ const OLD_END: &[u8] = b"'2038-01-19 03:14:07.999999'";
 const NEW_END: &[u8] = b"'2106-02-07 06:28:15.999999'";
 
 #[derive(Default)]
-pub(super) struct Script {
-    pub(super) outline: Outline,
+pub(crate) struct Script {
+    pub(crate) outline: Outline,
     /// The tables that have a row with [`OLD_END`].
-    pub(super) with_old_ends: BTreeSet<String>,
-    pub(super) last_statement: String,
+    pub(crate) with_old_ends: BTreeSet<String>,
+    pub(crate) last_statement: String,
     /// The dumped database's name in lower case, if the new one has another.
     original: Option<String>,
     names: Names,
@@ -69,7 +69,7 @@ fn list(mut text: &str, sign: char) -> (Vec<String>, &str) {
     }
 }
 
-/// Skips white space, comments, and the marks around what only some versions run. MariaDB keeps a trigger as it was typed.
+/// Skips white space, comments, and the signs around what only some versions run. MariaDB keeps a trigger as it was typed.
 fn skip(text: &str) -> &str {
     let text = text.trim_start();
     let behind = |end| skip(text.split_once(end).unwrap_or_default().1);
@@ -91,7 +91,7 @@ fn after<'a>(text: &'a str, words: &str) -> Option<&'a str> {
 
 impl Script {
     /// `original` is the dumped database's name, if the new one has another.
-    pub(super) fn new(original: Option<&str>) -> Self {
+    pub(crate) fn new(original: Option<&str>) -> Self {
         Self {
             original: original.map(str::to_lowercase),
             ..Self::default()
@@ -99,7 +99,7 @@ impl Script {
     }
 
     /// Says why the definitions must not run under the new name.
-    pub(super) fn reaches_original(&self) -> Option<String> {
+    pub(crate) fn reaches_original(&self) -> Option<String> {
         let (line, original) = self.names.first_use().zip(self.original.as_ref())?;
         Some(format!(
             "line {line} of the dump names the database {original:?}, so the copy could change the original; restore it \
@@ -108,7 +108,7 @@ impl Script {
     }
 
     /// Says why a server whose statements have at most `max_bytes` must not get this dump.
-    pub(super) fn obstacle(&self, max_bytes: usize) -> Option<String> {
+    pub(crate) fn obstacle(&self, max_bytes: usize) -> Option<String> {
         let needed = self.longest.next_power_of_two();
         let too_large = format!("the dump has a large row; run SET GLOBAL max_allowed_packet = {needed}");
         (self.longest > max_bytes)
@@ -117,7 +117,7 @@ impl Script {
     }
 
     /// Takes a line with its end, and replaces each [`OLD_END`] of a row in it.
-    pub(super) fn read(&mut self, line: &mut [u8]) {
+    pub(crate) fn read(&mut self, line: &mut [u8]) {
         self.number += 1;
         self.bytes += line.len() as u64;
         self.longest = self.longest.max(line.len() + HEAD_BYTES);

@@ -6,39 +6,39 @@ use std::ops::Range;
 use covenant_database::snapshot::Need;
 
 /// The kind of a table's rows.
-pub(super) const ROWS: &str = "table data";
+pub(crate) const ROWS: &str = "table data";
 
 /// The kind of a sequence's value.
-pub(super) const POSITION: &str = "sequence set";
+pub(crate) const POSITION: &str = "sequence set";
 
 #[derive(Default)]
-pub(super) struct Outline {
+pub(crate) struct Outline {
     /// In the dump's order.
-    pub(super) objects: Vec<Object>,
-    pub(super) needs: BTreeSet<Need>,
+    pub(crate) objects: Vec<Object>,
+    pub(crate) needs: BTreeSet<Need>,
     /// The statements for the database's own settings and grants, which a load does not run.
-    pub(super) settings: Vec<String>,
+    pub(crate) settings: Vec<String>,
     /// The offsets at which a load adds a line break. MySQL's program ends a body even in a line that has a comment.
-    pub(super) breaks: Vec<u64>,
+    pub(crate) breaks: Vec<u64>,
 }
 
 #[derive(Default, Clone)]
-pub(super) struct Object {
+pub(crate) struct Object {
     /// The word of `pg_dump` for it, in lower case.
-    pub(super) kind: String,
-    pub(super) name: String,
-    pub(super) statement: String,
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    pub(crate) statement: String,
     /// Its lines in a dump of MySQL or MariaDB, with the added breaks. A part of a table has none.
-    pub(super) lines: Range<usize>,
-    pub(super) columns: BTreeSet<String>,
+    pub(crate) lines: Range<usize>,
+    pub(crate) columns: BTreeSet<String>,
     /// The number of its rows.
-    pub(super) size: usize,
+    pub(crate) size: usize,
     /// What a copy must have too. Statements are not compared, because versions and repairs change their text.
-    pub(super) state: String,
+    pub(crate) state: String,
 }
 
 impl Object {
-    pub(super) fn new(kind: &str, name: &str, statement: &str) -> Self {
+    pub(crate) fn new(kind: &str, name: &str, statement: &str) -> Self {
         Self {
             kind: kind.into(),
             name: name.into(),
@@ -47,7 +47,7 @@ impl Object {
         }
     }
 
-    pub(super) fn add_row(&mut self, row: &[u8]) {
+    pub(crate) fn add_row(&mut self, row: &[u8]) {
         self.size += 1;
         // The marks change when an agent works on the database.
         if matches!(&*self.name, "covenant_agent.mark" | "covenant_mark") {

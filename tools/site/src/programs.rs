@@ -7,32 +7,64 @@ use std::process::Stdio;
 use covenant_database::Database;
 use covenant_database::snapshot::Reader;
 use covenant_kit::child;
+use covenant_kit::exit::{Exit, Failure};
+use covenant_kit::output::say;
 use futures_util::future::OptionFuture;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
 
-use crate::exit::{Exit, Failure};
-use crate::holds::{failed, refuse_pooler};
-use crate::output::say;
+use crate::databases::{failed, refuse_pooler};
 
-pub(super) const POSTGRES: &str = "PostgreSQL";
-pub(super) const MARIADB: &str = "MariaDB";
+/// A kind of server, or of its programs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Product {
+    Postgres,
+    MariaDb,
+    MySql,
+}
+
+impl Product {
+    /// Reads the name that servers give and that manifests store.
+    pub(crate) fn of(name: &str) -> Self {
+        [Self::Postgres, Self::MariaDb]
+            .into_iter()
+            .find(|one| one.name() == name)
+            .unwrap_or(Self::MySql)
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Postgres => "PostgreSQL",
+            Self::MariaDb => "MariaDB",
+            Self::MySql => "MySQL",
+        }
+    }
+
+    /// The part of a version that decides what a program or a server understands.
+    pub(crate) fn release(self, version: &str) -> Vec<u32> {
+        let numbers = version.split(|one: char| !one.is_ascii_digit());
+        let numbers = numbers.map_while(|number| number.parse().ok());
+        numbers.take(if self == Self::Postgres { 1 } else { 2 }).collect()
+    }
+}
 
 /// How much of the end of a program's messages is kept.
 const MAX_MESSAGE_BYTES: usize = 2_000;
+
+const PIECE_BYTES: usize = 64 << 10;
 
 /// From this version on, libpq knows `sslrootcert=system`.
 const SYSTEM_ROOTS: u32 = 16;
 
 /// Connects to a database on which a program will work.
-pub(super) async fn connect(name: &str, database: &Database) -> Result<Reader, Failure> {
+pub(crate) async fn connect(name: &str, database: &Database) -> Result<Reader, Failure> {
     refuse_pooler(name, database).await?;
     Reader::connect(name, database).await.map_err(failed)
 }
 
 /// Passes on each line of a program's output, with its end.
-pub(super) async fn each_line(
+pub(crate) async fn each_line(
     output: Option<impl AsyncRead + Unpin>,
     mut take: impl FnMut(&mut [u8]),
 ) -> std::io::Result<()> {
@@ -45,37 +77,29 @@ pub(super) async fn each_line(
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Job {
+pub(crate) enum Job {
     Dump,
     Load,
 }
 
-/// The part of a version that decides what a program or a server understands.
-pub(super) fn release(product: &str, version: &str) -> Vec<u32> {
-    let numbers = version
-        .split(|one: char| !one.is_ascii_digit())
-        .map_while(|number| number.parse().ok());
-    numbers.take(if product == POSTGRES { 1 } else { 2 }).collect()
-}
-
 /// Reads the product and its version in the answer to `--version`. MariaDB's programs also have a version of their own.
-fn identify(text: &str) -> Option<(&'static str, &str)> {
+fn identify(text: &str) -> Option<(Product, &str)> {
     let mut words = text.split_whitespace().skip(1);
     let mut versions = words
         .clone()
         .filter(|word| word.starts_with(|one: char| one.is_ascii_digit()));
-    let (product, version) = match versions.clone().find(|word| word.contains(MARIADB)) {
-        Some(version) => (MARIADB, version),
-        None if words.any(|word| word == "(PostgreSQL)") => (POSTGRES, versions.next()?),
-        None => ("MySQL", versions.nth(text.contains(" Distrib ").into())?),
+    let (product, version) = match versions.clone().find(|word| word.contains("MariaDB")) {
+        Some(version) => (Product::MariaDb, version),
+        None if words.any(|word| word == "(PostgreSQL)") => (Product::Postgres, versions.next()?),
+        None => (Product::MySql, versions.nth(text.contains(" Distrib ").into())?),
     };
     Some((product, version.split(['-', ',']).next()?))
 }
 
-pub(super) struct Program {
+pub(crate) struct Program {
     path: PathBuf,
-    product: &'static str,
-    pub(super) version: String,
+    product: Product,
+    pub(crate) version: String,
 }
 
 /// The names of a program, its package, and the variable that may name its directory.
@@ -86,12 +110,14 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn of(job: Job, product: &str) -> Self {
+    fn of(job: Job, product: Product) -> Self {
         let (names, package, variable): (&[&str], _, _) = match (product, job) {
-            (POSTGRES, Job::Dump) => (&["pg_dump"], "postgresql-client", "PG_BINDIR"),
-            (POSTGRES, Job::Load) => (&["pg_restore"], "postgresql-client", "PG_BINDIR"),
-            (MARIADB, Job::Dump) => (&["mariadb-dump", "mysqldump"], "mariadb-client", "MYSQL_BINDIR"),
-            (MARIADB, Job::Load) => (&["mariadb", "mysql"], "mariadb-client", "MYSQL_BINDIR"),
+            (Product::Postgres, Job::Dump) => (&["pg_dump"], "postgresql-client", "PG_BINDIR"),
+            (Product::Postgres, Job::Load) => (&["pg_restore"], "postgresql-client", "PG_BINDIR"),
+            (Product::MariaDb, Job::Dump) => {
+                (&["mariadb-dump", "mysqldump"], "mariadb-client", "MYSQL_BINDIR")
+            }
+            (Product::MariaDb, Job::Load) => (&["mariadb", "mysql"], "mariadb-client", "MYSQL_BINDIR"),
             (_, Job::Dump) => (&["mysqldump"], "mysql-client", "MYSQL_BINDIR"),
             (_, Job::Load) => (&["mysql"], "mysql-client", "MYSQL_BINDIR"),
         };
@@ -112,8 +138,10 @@ impl Wanted {
 
 /// Why the dump programs of this machine cannot back up a server, such as `MariaDB 12.3.4`. A machine that has none for
 /// that kind of server is not the one that takes the backups, so it gets no warning.
-pub(crate) fn dump_warning(server: &str) -> Option<String> {
+#[must_use]
+pub fn dump_warning(server: &str) -> Option<String> {
     let (product, version) = server.split_once(' ')?;
+    let product = Product::of(product);
     let why = Program::find(Job::Dump, product, version).err()?.message;
     Wanted::of(Job::Dump, product).installed().next()?;
     Some(format!("a site backup would fail on this machine: {why}"))
@@ -121,14 +149,10 @@ pub(crate) fn dump_warning(server: &str) -> Option<String> {
 
 impl Program {
     /// Finds the oldest one that is not older than `version`. A newer one may write what the server does not understand.
-    pub(super) fn find(job: Job, product: &str, version: &str) -> Result<Self, Failure> {
+    pub(crate) fn find(job: Job, product: Product, version: &str) -> Result<Self, Failure> {
         let wanted = Wanted::of(job, product);
-        let Wanted {
-            names,
-            package,
-            variable,
-        } = wanted;
-        let (needed, mut others) = (release(product, version), Vec::new());
+        let (package, variable) = (wanted.package, wanted.variable);
+        let (needed, mut others) = (product.release(version), Vec::new());
         for found in wanted.installed() {
             if found.product == product && found.release() == needed {
                 return Ok(found);
@@ -136,18 +160,15 @@ impl Program {
             others.push(found);
         }
         let instead = others.first().map_or("none was found".into(), |one| {
-            format!(
-                "{} is that of {} {}",
-                one.path.display(),
-                one.product,
-                one.version
-            )
+            let (path, product) = (one.path.display(), one.product.name());
+            format!("{path} is that of {product} {}", one.version)
         });
         let newer = others
             .into_iter()
             .filter(|one| one.product == product && one.release() > needed);
         newer.min_by_key(Self::release).ok_or_else(|| {
-            let (name, needed) = (names[0], Vec::from_iter(needed.iter().map(u32::to_string)).join("."));
+            let (name, product) = (wanted.names[0], product.name());
+let needed = Vec::from_iter(needed.iter().map(u32::to_string)).join(".");
             let why = format!(
                 "{name} of {product} {needed} or later is needed, and {instead}; install the package {package}, or set \
                  {variable} to the program's directory"
@@ -166,14 +187,14 @@ impl Program {
         })
     }
 
-    pub(super) fn release(&self) -> Vec<u32> {
-        release(self.product, &self.version)
+    pub(crate) fn release(&self) -> Vec<u32> {
+        self.product.release(&self.version)
     }
 
-    /// Starts it with pipes. A failure gets this code, and the database's name. It is killed when the result is dropped.
-    pub(super) fn start(
+    /// Starts it with pipes. It is killed when the result is dropped.
+    pub(crate) fn start(
         &self,
-        label: (&'static str, &str),
+        label: Label<'_>,
         database: &Database,
         options: &str,
     ) -> Result<Running, Failure> {
@@ -182,9 +203,9 @@ impl Program {
     }
 
     /// As [`Program::start`], but the caller reads its messages, which are in English.
-    pub(super) fn start_watched(
+    pub(crate) fn start_watched(
         &self,
-        label: (&'static str, &str),
+        label: Label<'_>,
         database: &Database,
         options: &str,
     ) -> Result<Running, Failure> {
@@ -194,9 +215,9 @@ impl Program {
     }
 
     /// As [`Program::start`], for work on a file alone.
-    pub(super) fn start_on(
+    pub(crate) fn start_on(
         &self,
-        label: (&'static str, &str),
+        label: Label<'_>,
         input: File,
         options: &[&str],
     ) -> Result<Running, Failure> {
@@ -207,11 +228,8 @@ impl Program {
 
     fn command_for(&self, database: &Database, options: &str) -> Command {
         let mut command = child::command(&self.path, &[]);
-        database.address_program(
-            &mut command,
-            self.product == MARIADB,
-            &Vec::from_iter(options.split_whitespace()),
-        );
+        let options = Vec::from_iter(options.split_whitespace());
+        database.address_program(&mut command, self.product == Product::MariaDb, &options);
         let roots = "PGSSLROOTCERT";
         if self.release() < vec![SYSTEM_ROOTS]
             && command
@@ -225,7 +243,7 @@ impl Program {
         command.into()
     }
 
-    fn spawn(&self, (code, name): (&'static str, &str), mut command: Command) -> Result<Running, Failure> {
+    fn spawn(&self, Label { code, name }: Label<'_>, mut command: Command) -> Result<Running, Failure> {
         command.stderr(Stdio::piped());
         let who = format!("{name}: {}", self.path.display());
         // In a group of its own, it leaves Ctrl-C to this process.
@@ -261,8 +279,15 @@ fn directories(variable: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-pub(super) struct Running {
-    pub(super) child: Child,
+/// The code of a program's failure, and the database that its messages name.
+#[derive(Clone, Copy)]
+pub(crate) struct Label<'a> {
+    pub(crate) code: &'static str,
+    pub(crate) name: &'a str,
+}
+
+pub(crate) struct Running {
+    pub(crate) child: Child,
     messages: Option<JoinHandle<String>>,
     code: &'static str,
     who: String,
@@ -284,12 +309,22 @@ impl Running {
         self
     }
 
-    pub(super) fn failed(&self, why: impl std::fmt::Display) -> Failure {
+    pub(crate) fn failed(&self, why: impl std::fmt::Display) -> Failure {
         Failure::new(Exit::WrongState, self.code, format!("{} {why}", self.who))
     }
 
+    /// Appends more of its output, and returns whether there was any. At its end, the program must succeed.
+    pub(crate) async fn read_more(&mut self, output: &mut Vec<u8>) -> Result<bool, Failure> {
+        output.reserve(PIECE_BYTES);
+        let stdout = self.child.stdout.as_mut().expect("it is piped");
+        match stdout.read_buf(output).await {
+            Ok(0) => self.ended().await.map(|()| false),
+            read => read.map(|_| true).map_err(|why| self.failed(why)),
+        }
+    }
+
     /// Waits for its end, and passes its warnings on.
-    pub(super) async fn ended(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn ended(&mut self) -> Result<(), Failure> {
         let status = self.child.wait().await.map_err(|why| self.failed(why))?;
         let messages = OptionFuture::from(self.messages.take())
             .await
@@ -337,10 +372,8 @@ mod tests {
             ),
         ] {
             let (product, version) = super::identify(text).unwrap();
-            assert_eq!(
-                format!("{product} {:?}", super::release(product, version)),
-                expected
-            );
+            let found = format!("{} {:?}", product.name(), product.release(version));
+            assert_eq!(found, expected);
         }
     }
 }

@@ -5,72 +5,73 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use covenant_database::snapshot::{Contents, Server};
+use covenant_kit::exit::{Exit, Failure};
+use covenant_kit::progress::mebibytes;
 use covenant_kit::table::{Table, column};
 use covenant_kit::text_file;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::points::Marked;
-use crate::commands::backup_file::mebibytes;
-use crate::exit::{Exit, Failure};
+use crate::points::AtPoint;
 
-pub(crate) const NAME: &str = "manifest.json";
+/// The name of the manifest in a backup's directory.
+pub const NAME: &str = "manifest.json";
 
 /// The formats of a backup with dumps, and of one with points. Older versions must refuse the second.
-pub(super) const WITH_DUMPS: u64 = 1;
-pub(super) const WITH_POINTS: u64 = 2;
+pub(crate) const WITH_DUMPS: u64 = 1;
+pub(crate) const WITH_POINTS: u64 = 2;
 
 const MAX_BYTES: usize = 256 << 20;
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Manifest {
-    pub(super) format: u64,
-    pub(super) moment: String,
-    pub(super) log: Stored,
-    pub(super) databases: Vec<Dumped>,
+pub(crate) struct Manifest {
+    pub(crate) format: u64,
+    pub(crate) moment: String,
+    pub(crate) log: Stored,
+    pub(crate) databases: Vec<Dumped>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) points: Vec<Marked>,
+    pub(crate) points: Vec<AtPoint>,
 }
 
 /// A file beside the manifest.
 #[derive(Serialize, Deserialize, PartialEq)]
-pub(super) struct Stored {
-    pub(super) file: String,
-    pub(super) bytes: u64,
-    pub(super) sha256: String,
+pub(crate) struct Stored {
+    pub(crate) file: String,
+    pub(crate) bytes: u64,
+    pub(crate) sha256: String,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Dumped {
+pub(crate) struct Dumped {
     /// The name of its agent.
-    pub(super) name: String,
+    pub(crate) name: String,
     #[serde(flatten)]
-    pub(super) stored: Stored,
+    pub(crate) stored: Stored,
     #[serde(flatten)]
-    pub(super) server: Server,
+    pub(crate) server: Server,
     /// The version of the dump program.
-    pub(super) program: String,
+    pub(crate) program: String,
     /// As text, because many readers of JSON would round it.
-    pub(super) stamp: String,
+    pub(crate) stamp: String,
     #[serde(flatten)]
-    pub(super) contents: Contents,
+    pub(crate) contents: Contents,
     /// The grants on a schema of MySQL or MariaDB, which its dump lacks.
     #[serde(default)]
-    pub(super) grants: Vec<String>,
+    pub(crate) grants: Vec<String>,
 }
 
 /// Something that a restore does not take back to the backup's moment.
 #[derive(Serialize)]
-pub(super) struct Outside {
-    pub(super) kind: &'static str,
-    pub(super) name: String,
-    pub(super) consequence: &'static str,
+pub(crate) struct Outside {
+    pub(crate) kind: &'static str,
+    pub(crate) name: String,
+    pub(crate) consequence: &'static str,
 }
 
 impl Dumped {
     /// What the database's own programs cannot copy exactly.
-    pub(super) fn outside(&self) -> impl Iterator<Item = Outside> {
+    pub(crate) fn outside(&self) -> impl Iterator<Item = Outside> {
         let all = &self.contents;
         let kinds = [
             (
@@ -106,32 +107,26 @@ impl Dumped {
 
 /// The size and the checksum of a file's bytes so far.
 #[derive(Default)]
-pub(super) struct Sum(u64, Sha256);
+pub(crate) struct Sum(u64, Sha256);
 
 impl Sum {
-    pub(super) fn add(&mut self, piece: &[u8]) {
+    pub(crate) fn add(&mut self, piece: &[u8]) {
         self.0 += piece.len() as u64;
         self.1.update(piece);
     }
 
-    pub(super) fn of(self, file: String) -> Stored {
-        let (bytes, sha256) = (
-            self.0,
-            self.1
-                .finalize()
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect(),
-        );
+    pub(crate) fn of(self, file: String) -> Stored {
+        let (Self(bytes, hash), hex) = (self, |byte: &u8| format!("{byte:02x}"));
+        let sha256 = hash.finalize().iter().map(hex).collect();
         Stored { file, bytes, sha256 }
     }
 }
 
-pub(super) fn damaged(path: &Path, why: impl std::fmt::Display) -> Failure {
+pub(crate) fn damaged(path: &Path, why: impl std::fmt::Display) -> Failure {
     Failure::usage("BACKUP_FILE", format!("{}: {why}", path.display()))
 }
 
-pub(super) fn unreadable(path: &Path, error: &io::Error) -> Failure {
+pub(crate) fn unreadable(path: &Path, error: &io::Error) -> Failure {
     let mut failure = damaged(path, error);
     if error.kind() == io::ErrorKind::PermissionDenied {
         failure.exit = Exit::NotAllowed;
@@ -141,7 +136,7 @@ pub(super) fn unreadable(path: &Path, error: &io::Error) -> Failure {
 
 impl Manifest {
     /// Reads the manifest of a directory, and checks every file.
-    pub(super) fn read(directory: &Path) -> Result<Self, Failure> {
+    pub(crate) fn read(directory: &Path) -> Result<Self, Failure> {
         let path = directory.join(NAME);
         if !path.try_exists().map_err(|error| unreadable(&path, &error))? {
             return Err(damaged(
@@ -161,7 +156,7 @@ impl Manifest {
         manifest.check(directory).map(|()| manifest)
     }
 
-    pub(super) fn check(&self, directory: &Path) -> Result<(), Failure> {
+    pub(crate) fn check(&self, directory: &Path) -> Result<(), Failure> {
         let (mut progress, mut checked, mut piece) = (mebibytes("checked"), 0, vec![0; 1 << 20]);
         for stored in self.databases.iter().map(|one| &one.stored).chain([&self.log]) {
             let (path, mut sum) = (directory.join(&stored.file), Sum::default());
@@ -183,20 +178,20 @@ impl Manifest {
     }
 
     /// The names of its databases.
-    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
         let dumped = self.databases.iter().map(|one| &one.name);
         dumped.chain(self.points.iter().map(|one| &one.name))
     }
 
     /// The ids of the barriers in its databases.
-    pub(super) fn barriers(&self) -> Vec<String> {
+    pub(crate) fn barriers(&self) -> Vec<String> {
         let dumped = self.databases.iter().flat_map(|one| &one.contents.barriers);
-        let marked = self.points.iter().flat_map(|one| &one.barriers);
-        dumped.chain(marked).cloned().collect()
+        let at_points = self.points.iter().flat_map(|one| &one.barriers);
+        dumped.chain(at_points).cloned().collect()
     }
 
-    pub(super) fn tables(&self, wide: bool) -> Vec<Table> {
-        let points = Some(Marked::table(&self.points, wide)).filter(|table| !table.is_empty());
+    pub(crate) fn tables(&self, wide: bool) -> Vec<Table> {
+        let points = Some(AtPoint::table(&self.points, wide)).filter(|table| !table.is_empty());
         [self.files(wide)].into_iter().chain(points).collect()
     }
 
@@ -209,18 +204,9 @@ impl Manifest {
             column("SHA256", "sha256"),
         ];
         let row = |one: &Stored, content: String| json!({"file": one.file, "content": content, "moment": self.moment, "bytes": one.bytes, "sha256": one.sha256});
-        let dump = |one: &Dumped| {
-            row(
-                &one.stored,
-                format!("{} ({} {})", one.name, one.server.product, one.server.version),
-            )
-        };
-        Table::of(
-            &columns,
-            [row(&self.log, "the log".into())]
-                .into_iter()
-                .chain(self.databases.iter().map(dump)),
-            wide,
-        )
+        let content = |one: &Dumped| format!("{} ({} {})", one.name, one.server.product, one.server.version);
+        let dumps = self.databases.iter().map(|one| row(&one.stored, content(one)));
+        let log = row(&self.log, "the log".into());
+        Table::of(&columns, [log].into_iter().chain(dumps), wide)
     }
 }

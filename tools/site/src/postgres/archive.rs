@@ -2,12 +2,12 @@
 
 use covenant_database::snapshot::Need;
 
-use super::missing::STATEMENT;
-use super::outline::{Object, Outline, POSITION, ROWS};
+use crate::missing::STATEMENT;
+use crate::outline::{Object, Outline, POSITION, ROWS};
 
 /// Makes the outline of a script, line by line.
 #[derive(Default)]
-pub(super) struct Archive {
+pub(crate) struct Archive {
     outline: Outline,
     place: Place,
     /// The owner of the last object.
@@ -27,7 +27,7 @@ enum Place {
 }
 
 impl Archive {
-    pub(super) fn read(&mut self, line: &[u8]) {
+    pub(crate) fn read(&mut self, line: &[u8]) {
         if let (Place::Rows, Some(object)) = (&self.place, self.outline.objects.last_mut()) {
             match line {
                 b"\\.\n" => self.place = Place::Between,
@@ -115,7 +115,7 @@ impl Archive {
     }
 
     /// The statements for the settings will name this database.
-    pub(super) fn finish(self, database: &str) -> Outline {
+    pub(crate) fn finish(self, database: &str) -> Outline {
         let (mut outline, mut original) = (self.outline, String::new());
         let new = format!(" DATABASE \"{}\" ", database.replace('"', "\"\""));
         for object in std::mem::take(&mut outline.objects) {
@@ -205,7 +205,7 @@ fn refined(mut object: Object) -> Object {
 
 /// Collects the errors in the messages of `pg_restore --verbose`.
 #[derive(Default)]
-pub(super) struct Messages {
+pub(crate) struct Messages {
     /// The last step that it has announced.
     step: String,
     /// Each error with its step.
@@ -216,7 +216,7 @@ pub(super) struct Messages {
 }
 
 impl Messages {
-    pub(super) fn read(&mut self, line: &str) {
+    pub(crate) fn read(&mut self, line: &str) {
         let Some(message) = line.strip_prefix("pg_restore: ") else {
             if let Some((_, error)) = self.errors.last_mut().filter(|_| self.is_in_error) {
                 *error += line;
@@ -238,7 +238,7 @@ impl Messages {
     }
 
     /// Whether the program has tried every statement, and ends with 1 only because of the errors that are known here.
-    pub(super) fn has_reached_end(&self) -> bool {
+    pub(crate) fn has_reached_end(&self) -> bool {
         // It also counts the statements that it could not send.
         let is_cut = |error: &str| {
             [
@@ -253,7 +253,7 @@ impl Messages {
         self.counted == Some(self.errors.len()) && !self.failures().any(|(_, error)| is_cut(error))
     }
 
-    pub(super) fn failures(&self) -> impl Iterator<Item = (Object, &str)> {
+    pub(crate) fn failures(&self) -> impl Iterator<Item = (Object, &str)> {
         self.errors.iter().map(|(step, message)| {
             let (error, statement) = message.split_once("Command was: ").unwrap_or((message, ""));
             let (action, name) = step.split_once(" \"").unwrap_or(("", step));
