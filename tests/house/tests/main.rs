@@ -91,12 +91,38 @@ fn sources(endings: &[&str]) -> Result<Vec<Source>> {
     Ok(found)
 }
 
+/// The files of every language, without the generated ones.
+fn code() -> Result<Vec<Source>> {
+    let endings = ".rs .java .go .py .js .mjs .ts .c .css .html .sql .proto .tpl";
+    let mut found = sources(&Vec::from_iter(endings.split(' ')))?;
+    found.retain(|source| !source.name.ends_with(".pb.go"));
+    Ok(found)
+}
+
+#[test]
+fn no_comment_is_only_the_numbers_of_rules() -> Result<()> {
+    let is_rule = |word: &str| {
+        let number = word.strip_prefix(char::is_uppercase).unwrap_or_default();
+        number.trim_end_matches([',', '.']).parse::<u8>().is_ok()
+    };
+    for source in code()? {
+        let lines = Vec::from_iter(source.text.lines().map(str::trim));
+        for [before, line] in lines.array_windows() {
+            let comment = line.strip_prefix("/// ").or(line.strip_prefix("// "));
+            let is_bare = comment.is_some_and(|comment| comment.split(' ').all(is_rule));
+            ensure!(!is_bare || before.starts_with("//"), "{}: {line}", source.name);
+        }
+    }
+    Ok(())
+}
+
 #[test]
 fn files_are_short_enough_to_read() -> Result<()> {
     let mut long = BTreeMap::new();
-    for source in sources(&[".rs"])? {
+    for source in code()? {
         let lines = source.text.lines().count();
-        if lines > MAX_FILE_LINES {
+        // Generated code names its classes and modules after a released .proto file, so that cannot be split.
+        if lines > MAX_FILE_LINES && source.name != "proto/covenant/v1/operator.proto" {
             long.insert(source.name, lines);
         }
     }
