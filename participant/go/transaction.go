@@ -136,7 +136,6 @@ func (t *transaction) leave() {
 	t.running--
 }
 
-// A partial effect weighs most, and then any other misuse. A deadlock comes next, because it may have caused the others.
 const (
 	// The weights decide which of several failures is reported. A partial effect weighs most, and then any other misuse. A
 	// deadlock comes next, because it may have caused the remaining failures.

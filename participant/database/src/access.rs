@@ -14,7 +14,7 @@ use crate::{Database, Error, State, tables};
 /// The pause while a database fails, or has no tables of an agent yet.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// A tester keeps no connection, so its tests count for whichever server has the address now.
+/// Stands for any server. A tester keeps no connection, so its tests count for whichever has the address now.
 const ANY: Instance = Instance::new();
 
 impl Database {

@@ -1,4 +1,5 @@
-//! Names the sessions that keep the agent's row of marks locked (A25). It ends none, because they may be anybody's.
+//! Names the sessions that keep the agent's own row locked, so that it cannot store its progress (A25). It ends none,
+//! because they may be anybody's.
 
 use std::time::Duration;
 

@@ -25,7 +25,8 @@ const MAX_UNSENT_FRAMES: usize = 64;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) enum Command {
-    /// The application has dropped the branch's receipt, so no commit will name it, and it is rolled back (A11).
+    /// The application has dropped the answer of the service that prepared this branch. No commit will name it, so it
+    /// is rolled back (A11).
     Release(XaId),
     /// An operator's decision, which the coordinator has checked and audited.
     Resolve(XaId, BranchResolution, Reply),

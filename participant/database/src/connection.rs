@@ -1,4 +1,7 @@
 //! Gives the servers one interface, and every call a timeout.
+//!
+//! The agent has two tables. A branch commits a *proof* row with its work, and the agent's row of *marks* says how far
+//! the database has come in a coordinator's log.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -189,6 +192,7 @@ impl Connection {
         }
     }
 
+    /// Says for each branch whether it is prepared and, if so, whether this login may finish it.
     pub(crate) async fn find_prepared(&mut self, ids: &[XaId]) -> Result<Listed, Error> {
         match self {
             Self::Postgres(connection) => in_time(connection.find_prepared(ids)).await,
@@ -281,6 +285,7 @@ impl Connection {
     }
 }
 
+/// Gives a call [`ANSWER_TIMEOUT`]. After that, its effect is unknown.
 pub(crate) async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     within(ANSWER_TIMEOUT, call).await
 }

@@ -12,6 +12,8 @@ pub(crate) struct Context {
     pub(crate) coordinator: Coordinator,
     /// The short form of the agent's name, which its branches' ids and its rows have.
     pub(crate) tag: Tag,
+    /// What it shares with the agents of other databases on the same server.
     pub(crate) neighbours: Neighbours,
+    /// Whether the database has been in use lately.
     pub(crate) activity: Activity,
 }

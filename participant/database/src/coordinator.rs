@@ -55,21 +55,25 @@ pub enum Route {
 
 /// The coordinator's log, as `GetLog` describes it.
 pub(crate) struct Log {
+    /// The log's random name.
     pub(crate) lineage: Lineage,
     /// The logs from whose backups it was restored.
     pub(crate) former: Vec<Lineage>,
     /// Whether some agent has a session under this name.
     pub(crate) is_joined: bool,
+    /// The coordinator's clock, which decides all deadlines.
     pub(crate) now: UnixMillis,
     /// The highest attempt that was acknowledged under this name.
     pub(crate) acknowledged: Option<Xid>,
-    /// The mark that the agent may store. It is the lowest possible one while a loss of this database is unsettled.
+    /// Every commit below this mark is acknowledged, and the agent may store that. It is the lowest possible one while
+    /// this database has a recent lost commit that is not settled.
     pub(crate) low_water: Floor,
     /// How long the database lets the agent be silent while it holds locks (A25).
     pub(crate) max_silence: Duration,
     /// The absent agents that a transaction waits for. Only an agent that has no session is told.
     pub(crate) awaited: Vec<Tag>,
-    /// Whether the log may have lost its end, so that the agent must show its proofs before its Hello (H13).
+    /// Whether the log may have lost its end, so that the agent must show which branches have committed before it joins
+    /// (H13).
     pub(crate) is_unchecked: bool,
 }
 
@@ -157,8 +161,8 @@ impl Coordinator {
         self.log_as(None).await
     }
 
-    /// Asks about the log. Giving the agent's `role` also tells the coordinator that it accepts attestations, for a few
-    /// seconds.
+    /// Asks about the log. Giving the agent's `role` also tells the coordinator, for a few seconds, that the agent may
+    /// vote on a library's word.
     pub(crate) async fn log_as(&self, role: Option<u32>) -> Result<Log, Error> {
         let database = self.name.to_string();
         let ask = async {
@@ -248,7 +252,8 @@ impl Coordinator {
         self.call(if_known(call)).await
     }
 
-    /// Opens the stream of questions about snapshots. An older coordinator has none.
+    /// Opens the stream on which the coordinator asks for the writes that date a snapshot. An older coordinator has
+    /// none.
     pub(crate) async fn serve_stamps(
         &self,
         answers: mpsc::Receiver<v1::ServeStampsRequest>,
@@ -296,7 +301,8 @@ impl Coordinator {
         self.call_if_known(call).await.map(|_| None)
     }
 
-    /// Shows proofs to a coordinator whose log may have lost their commits. `last` says that no more follow.
+    /// Names committed branches to a coordinator whose log may have lost their commits. `last` says that no more
+    /// follow.
     pub(crate) async fn explain(&self, proofs: &[XaId], last: bool) -> Result<(), Error> {
         let request = v1::ExplainProofsRequest {
             database: self.name.to_string(),
@@ -309,7 +315,8 @@ impl Coordinator {
             .map(drop)
     }
 
-    /// Asks which of these proofs may be deleted, now that the database has `stored` this low-water mark.
+    /// Asks which proofs of these committed branches may be deleted, now that the database has `stored` this low-water
+    /// mark.
     pub(crate) async fn release(&self, stored: Floor, proofs: &[XaId]) -> Result<Release, Error> {
         let request = v1::ReleaseProofsRequest {
             database: self.name.to_string(),
@@ -349,7 +356,7 @@ impl Coordinator {
         Ok(answer.transaction_ids.into_iter().collect())
     }
 
-    /// Waits for a lookup for some seconds, unless the coordinator is an older one.
+    /// Waits some seconds for an operator's question about the database. An older coordinator answers at once.
     pub(crate) async fn take_lookup(&self) -> Result<Option<v1::TakeLookupResponse>, Error> {
         let (mut service, database) = (self.inventory(), self.name.to_string());
         let mut request = self.request(v1::TakeLookupRequest { database });
@@ -426,6 +433,7 @@ impl Coordinator {
     }
 }
 
+/// Turns the refusal of a call that the coordinator does not have into `None`.
 async fn if_known<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<Response<Option<T>>, Status> {

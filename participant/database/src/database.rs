@@ -74,10 +74,8 @@ impl Database {
         } else {
             "password-file"
         };
-        let (url, path) = (
-            url.trim_end_matches(['?', '&']),
-            utf8_percent_encode(path, NON_ALPHANUMERIC),
-        );
+        let url = url.trim_end_matches(['?', '&']);
+        let path = utf8_percent_encode(path, NON_ALPHANUMERIC);
         let separator = if url.contains('?') { '&' } else { '?' };
         Self::new(&format!("{url}{separator}{name}={path}"))
     }
@@ -98,8 +96,9 @@ impl Database {
         }
     }
 
-    /// Lets the agent of a PostgreSQL database vote without a look, if a library's attestation is at most so old (A26).
-    /// With zero, which is the default, it always looks. Anything above a second counts as a second.
+    /// Lets the agent of a PostgreSQL database vote without a query, if a library's word that the branch is prepared is
+    /// at most so old (A26). With zero, which is the default, it always queries. Anything above a second counts as a
+    /// second.
     #[must_use]
     pub fn accepting_attestations(self, max_age: Duration) -> Self {
         Self {

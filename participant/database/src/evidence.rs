@@ -1,8 +1,8 @@
-//! Reads and writes the rows in the table of marks that count only when a log is lost (A10, A23).
+//! Reads and writes the rows in the agent's table `mark` that count only when a coordinator's log is lost (A10, A23).
 //!
-//! A *partner's* row sums up the commits that this database has shared with another, and whose proofs it has deleted. A
-//! *closed* log has been replaced, and an operator has settled what followed. `docs/internals/losses.md` gives the
-//! columns.
+//! A *partner's* row sums up the commits that this database has shared with another, and whose proof rows it has
+//! deleted. A *closed* log has been replaced, and an operator has settled what followed. These rows reuse the columns
+//! of the agent's own row, because a new column would keep older agents out.
 
 use covenant_agent::Marks;
 use covenant_agent::progress::{Coverage, Partner, Partners, Row};
@@ -17,6 +17,8 @@ use crate::tables::{Tables, or_else, read_row};
 /// What the rows beside an agent's own say about one log.
 #[derive(Default)]
 pub(crate) struct Evidence {
+    /// The range of attempts for which `partners` is complete. It is written together with the time of the agent's
+    /// marks.
     pub(crate) coverage: Coverage,
     /// It also has those of other agents in this database. Their keys differ, so they do no harm.
     pub(crate) partners: Partners,
@@ -25,10 +27,12 @@ pub(crate) struct Evidence {
 }
 
 impl Tables {
+    /// The key of the row that says that the log is closed.
     fn closed_tag(self) -> String {
         format!("x{:.11}", self.tag.to_string())
     }
 
+    /// Reads all these rows for this log. What has no row gets its default.
     pub(crate) async fn evidence(self, connection: &mut Connection) -> Result<Evidence, Error> {
         let (prefix, clock, closed) = (connection.prefix(), self.clock_tag(), self.closed_tag());
         let read = format!(
@@ -59,7 +63,8 @@ impl Tables {
         Ok(evidence)
     }
 
-    /// Raises the partners' rows, as [`Partner::add`] does in memory. Repeating it changes nothing.
+    /// Raises each partner's row to at least this mark above the shared commits, the youngest one's begin, and the last
+    /// one's decision. Repeating it changes nothing.
     pub(crate) async fn add_partners(
         self,
         connection: &mut Connection,

@@ -1,4 +1,5 @@
-//! Carries out the reads and writes of a join. `covenant_agent::joining` decides them.
+//! Carries out the reads and writes of a *join*, in which the coordinator admits the database and welcomes the agent to
+//! a session. `covenant_agent::joining` decides them, and says what each step guarantees.
 
 mod inventory;
 
@@ -44,6 +45,7 @@ pub(crate) struct Joined {
     pub(crate) former: Vec<Lineage>,
     /// The logs of the site that this one is a restored copy of. That site may still run, so its branches are not touched.
     pub(crate) originals: Vec<Lineage>,
+    /// Decides when a vote may rely on a library's word. `None` if the agent always queries the database.
     pub(crate) judge: Option<Judge>,
     pub(crate) stream: Stream,
 }
@@ -51,8 +53,11 @@ pub(crate) struct Joined {
 /// The database as the coordinator has admitted it. The session must end if it finds any other.
 pub(crate) struct Admitted {
     pub(crate) tables: Tables,
+    /// What the agent's row has, which decides what the session may store.
     pub(crate) progress: Progress,
+    /// How long the server lets the agent be silent while it holds locks.
     pub(crate) max_silence: Duration,
+    /// Whether the database has worked with another coordinator's log, or with an earlier one.
     pub(crate) has_other_logs: bool,
     pub(crate) connection: Connection,
     /// The server that the connection leads to.
@@ -70,6 +75,7 @@ pub(crate) struct Stream {
     pub(crate) first: JoinResponse,
 }
 
+/// Joins this log. It raises no mark, so a failure leaves the evidence of an old copy in place.
 pub(crate) async fn join(agent: &Context, log: Log, memory: &mut Memory) -> Result<Joined, Error> {
     let (database, coordinator) = (&agent.database, &agent.coordinator);
     let tables = Tables {
@@ -141,8 +147,8 @@ impl Servers<'_> {
         self.connection.as_mut().ok_or(Stop::TablesMissing)
     }
 
-    /// Shows this log's proofs to a coordinator that may have lost the end of its log (H13). If there are too many, it
-    /// shows the youngest, because those would be the lost ones.
+    /// Names this log's committed branches to a coordinator that may have lost the end of its log (H13). If there are
+    /// too many, it names the youngest, because those would be the lost ones.
     async fn show_proofs(&mut self) -> Result<(), Error> {
         let (tables, all) = (self.tables, 0..i64::MAX.cast_unsigned());
         let proofs = tables.overdue_proofs(self.connection()?, all).await?;

@@ -22,6 +22,7 @@ pub(crate) async fn obstacle(agent: &Context, state: &State, is_in_cluster: bool
     found.or_else(|| is_used.then(|| "it was in use during the last seconds".to_owned()))
 }
 
+/// Describes the commits or the prepared branches that still need the agent, if there are any.
 async fn unfinished(agent: &Context, log: &Log) -> Result<Option<String>, Error> {
     let coordinator = &agent.coordinator;
     if let count @ 1.. = coordinator.unfinished().await?.len() {
@@ -38,7 +39,7 @@ async fn unfinished(agent: &Context, log: &Log) -> Result<Option<String>, Error>
     })
 }
 
-/// Without the log, the branches of every log count.
+/// Describes the agent's prepared branches, if it has any. Without the log, the branches of every log count.
 async fn prepared(agent: &Context, log: Option<&Log>) -> Result<Option<String>, Error> {
     let (all, tag) = (agent.database.connect().await?.all_prepared().await?, agent.tag);
     let is_ours = |of| log.is_none_or(|log| of == log.lineage || log.former.contains(&of));

@@ -9,6 +9,7 @@ use crate::Error;
 use crate::context::Context;
 use crate::prepared::Prepared;
 
+/// Commits or rolls back each prepared branch of the current log that is decided. An overdue one is aborted first.
 pub(crate) async fn finish_decided(agent: &Context) -> Result<(), Error> {
     let (log, tag) = (agent.coordinator.log().await?, agent.tag);
     let mut connection = agent.database.connect().await?;

@@ -151,10 +151,8 @@ impl Neighbours {
             server.hurried.clone().acquire_owned().await
         };
         let usual = async {
-            let (permit, until) = (
-                server.usual.clone().acquire_owned().await,
-                Instant::now() + MAX_TURN / 2,
-            );
+            let permit = server.usual.clone().acquire_owned().await;
+            let until = Instant::now() + MAX_TURN / 2;
             // Those in a hurry get the server for themselves, for a moment.
             while self.are_many() && server.hurried.available_permits() < TURNS && Instant::now() < until {
                 sleep(MAX_TURN / 50).await;
@@ -183,6 +181,7 @@ impl Neighbours {
         }
     }
 
+    /// The lookout that all idle neighbours with this view share.
     pub(crate) fn lookout(&self, view: View) -> Arc<Lookout> {
         self.server.lookouts.get(view)
     }
@@ -221,6 +220,7 @@ impl Login {
         is_due
     }
 
+    /// Stores the rights that the login lacks, and tells the neighbours if they have changed.
     pub(crate) fn note_lacking(&self, lacking: &[Problem]) {
         let replace =
             |known: &mut Option<Vec<_>>| known.replace(lacking.to_vec()).is_none_or(|old| old != lacking);

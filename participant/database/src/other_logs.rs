@@ -1,4 +1,7 @@
 //! Tells the coordinator what the database remembers of other logs, one of which may be lost (A23). It decides nothing.
+//!
+//! For each log, the agent's row has *marks* that say how far the database has come in it. A committed branch has left
+//! a *proof* row, unless the agent has deleted that.
 
 use std::collections::BTreeMap;
 
@@ -80,6 +83,7 @@ async fn marks(connection: &mut Connection, database: &Database, tables: Tables)
     Ok(OtherLogs { logs, evidence })
 }
 
+/// When the log's marks were last stored, or 0.
 fn stored(log: &OtherLog) -> UnixMillis {
     log.stored
         .as_ref()

@@ -18,7 +18,8 @@ pub(crate) struct Own {
     pub(crate) released: Released,
 }
 
-/// The branches whose receipts were dropped last. They are about to be rolled back, so waiting for one is no deadlock.
+/// The latest branches that their applications have dropped. They are about to be rolled back, so waiting for one is no
+/// deadlock.
 #[derive(Clone, Default)]
 pub(crate) struct Released(Arc<Mutex<VecDeque<XaId>>>);
 
@@ -44,8 +45,7 @@ impl Own {
         )
     }
 
-    /// As [`Own::transaction`], for a prepared branch. `None` if its receipt was dropped, so that it is about to be
-    /// rolled back.
+    /// As [`Own::transaction`], for a prepared branch. `None` if it is about to be rolled back.
     pub(crate) fn prepared(&self, id: &XaId) -> Option<(String, bool)> {
         (!self.released.all().contains(id)).then(|| self.transaction(id))
     }

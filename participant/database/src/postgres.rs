@@ -1,4 +1,5 @@
-//! Holds the agent's statements for PostgreSQL.
+//! Holds the agent's statements for PostgreSQL. The methods of `crate::connection::Connection` with the same names say
+//! what each guarantees.
 
 mod branches;
 
@@ -92,6 +93,7 @@ pub(crate) fn begin(max_silence: Duration) -> String {
 
 pub(crate) struct Server {
     pub(crate) connector: Connector,
+    /// Checks the server's settings.
     check: Arc<Check>,
     hints: Arc<Mutex<Hints>>,
 }
@@ -206,6 +208,7 @@ pub(crate) struct Connection {
     check: Arc<Check>,
     /// How many waits for a standby had been cancelled when it was opened, and the counter of all connections.
     cancelled_waits: (u64, Arc<AtomicU64>),
+    /// Whether the last query before a vote found synchronous standbys.
     pub(crate) has_standbys: bool,
     hints: Arc<Mutex<Hints>>,
 }
@@ -312,6 +315,7 @@ impl Connection {
         Ok(rows.iter().map(problem).collect())
     }
 
+    /// Commits a small write. It also fails if the server has no room for another prepared transaction.
     pub(crate) async fn test_write(&self, name: &str) -> Result<(), Error> {
         let write = format!(
             "INSERT INTO covenant_agent.proof VALUES (0, '{name}'); \
@@ -352,6 +356,7 @@ impl Connection {
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
+    /// Locks the agent's row as a test, and returns a text that changes when a new login might fail.
     pub(crate) async fn write_in_place(&self, RowKey { tag, log }: &RowKey) -> Result<String, Error> {
         let statement = self.client.prepare_cached(WRITE_IN_PLACE).await?;
         let rows = self.client.query(&statement, &[&tag, &log]).await?;
@@ -364,6 +369,7 @@ fn prepared(gid: &str) -> Prepared {
     XaId::from_postgres(gid).map_or_else(|| Prepared::Other(gid.into()), Prepared::Branch)
 }
 
+/// The statement that deletes the rows which show that these branches have committed.
 pub(crate) fn delete_proofs(ids: &[XaId]) -> String {
     // With arrays, pg_stat_statements has one entry for any number of keys.
     let deadlines = Vec::from_iter(ids.iter().map(|id| id.branch.deadline.to_string())).join(",");

@@ -1,4 +1,7 @@
 //! Describes what the agent's reads give on every server.
+//!
+//! A *proof* is the row that a branch commits with its work. The agent's *marks* say how far the database has come in a
+//! coordinator's log.
 
 use std::collections::HashSet;
 
@@ -32,6 +35,7 @@ pub(crate) struct Proofs {
 
 /// What is known of a branch after a statement that commits it or rolls it back. An OK is not always enough.
 pub(crate) enum Finished<P> {
+    /// It may still be prepared.
     Unsure,
     /// It is certainly no longer prepared. Its proof may have been read in the same round trip.
     Gone(Option<P>),

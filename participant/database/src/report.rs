@@ -45,9 +45,11 @@ pub(crate) struct Reporter {
 /// What a sweep saw.
 pub(crate) struct Survey<'a> {
     pub(crate) tables: Tables,
+    /// The logs from whose backups the coordinator's was restored. Their branches count as the agent's own.
     pub(crate) former: &'a [Lineage],
     pub(crate) now: UnixMillis,
     pub(crate) prepared: &'a [Prepared],
+    /// The branches that need an operator, and why.
     pub(crate) findings: &'a BTreeMap<BranchId, Finding>,
 }
 
@@ -83,6 +85,7 @@ impl Reporter {
         }
     }
 
+    /// Stops showing a lost branch, because an operator has dealt with it.
     pub(crate) fn forget(&mut self, id: &XaId) {
         self.lost.remove(id);
     }
@@ -125,6 +128,7 @@ impl Reporter {
         });
     }
 
+    /// Replaces the report by this sweep's. If there are too many branches, those that need an operator are kept.
     pub(crate) fn report(&mut self, survey: &Survey<'_>) {
         let mut branches = self.branches(survey);
         let count = |is: fn(State) -> bool| branches.iter().filter(|one| is(one.state())).count() as u64;

@@ -174,6 +174,8 @@ async fn first_panic(tasks: &mut JoinSet<()>) -> Error {
     std::future::pending().await
 }
 
+/// Runs one session after another for ever, with growing pauses. Between them it still finishes decided branches, if it
+/// can.
 async fn supervise(mut agent: Supervisor) {
     let (mut failures, mut logged, mut blocker) = (0, String::new(), None::<String>);
     loop {

@@ -1,6 +1,8 @@
 //! Reads and writes the agent's tables, in SQL that all servers understand.
 //!
-//! Only numbers and hex digits are put into a statement: an agent's rows have its tag, not its name.
+//! A branch commits a *proof* row with its work. The agent has a row of *marks* for each coordinator's log, which only
+//! the *incarnation*, or start, that it names may raise. Only numbers and hex digits are put into a statement: the rows
+//! have the agent's *tag*, a hash of its name.
 
 use std::ops::Range;
 
@@ -103,7 +105,7 @@ impl Tables {
     }
 
     /// The tag of a second row, whose `log_position` is the time when the marks were last stored, and whose two marks
-    /// are the coverage. A new column would keep older agents out, and an older dump would not replace a new table.
+    /// are the [`Coverage`]. A new column would keep older agents out, and an older dump would not replace a new table.
     pub(crate) fn clock_tag(self) -> String {
         format!("t{:.11}", self.tag.to_string())
     }
@@ -168,7 +170,7 @@ impl Tables {
         Ok(Incarnation { counter, bits })
     }
 
-    /// Raises the `promised` mark, unless a later start has replaced this one.
+    /// Raises the mark that lies above every acknowledged attempt. It fails if a later start has replaced this one.
     pub(crate) async fn promise(
         self,
         connection: &mut Connection,
@@ -206,7 +208,8 @@ impl Tables {
         connection.rows(&lock).await.map(drop)
     }
 
-    /// Raises the position and the low-water mark, and notes the time and the coverage. The row must be locked.
+    /// Raises the highest known record number of the log and the mark below which the database has every commit. It
+    /// notes the time and the coverage too. The row must be locked.
     pub(crate) async fn store(
         self,
         connection: &mut Connection,
@@ -228,7 +231,8 @@ impl Tables {
         connection.execute(&write).await
     }
 
-    /// Writes the stamp of a snapshot into a third row, for the same reasons as [`Tables::clock_tag`].
+    /// Writes the random number by which a reader recognises its snapshot. It goes into a third row, for the reasons of
+    /// [`Tables::clock_tag`].
     pub(crate) async fn stamp(self, connection: &mut Connection, stamp: i64) -> Result<(), Error> {
         let (prefix, tag, or_else) = (connection.prefix(), stamp_tag(self.tag), or_else(connection));
         let log = self.log.0;

@@ -66,6 +66,7 @@ impl Watcher {
         Ok(connection)
     }
 
+    /// Takes the connection out, or opens one. One that lacks a right is replaced after [`RIGHTS_PERIOD`].
     async fn take_open(&mut self) -> Result<Open, Error> {
         let is_current = |open: &Open| open.problem.is_empty() || open.since.elapsed() < RIGHTS_PERIOD;
         if let Some(open) = self.open.take().filter(is_current) {
@@ -106,6 +107,7 @@ impl Watcher {
         Vec::from_iter(lacking.map(Problem::to_string)).join(". Also, ")
     }
 
+    /// Reads the lock waits. An idle agent reads none, and only says which rights it lacks.
     async fn try_look(&mut self) -> Result<Look, Error> {
         let mut look = Look::default();
         self.is_resting = self.agent.activity.is_idle();

@@ -1,5 +1,6 @@
-//! Decides when an agent may vote on a library's word (A26). Otherwise it *looks*: it queries the database for the
-//! branch.
+//! Decides when an agent may vote on an *attestation*, a library's word that its branch is prepared (A26). Otherwise it
+//! *looks*: it queries the database for the branch, and reads its own row there to see that the database was not
+//! restored.
 //!
 //! The round trip that prepares a branch also reads what that query would find. The library sends a digest of that, and
 //! the agent computes the one that its own server would give. Whatever is not accepted here only leads to the look, and

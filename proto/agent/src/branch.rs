@@ -5,7 +5,7 @@ use covenant_rules::{Floor, Lineage, TransactionId, UnixMillis};
 /// The content of a branch's XA id. It has everything that an agent needs to ask about the branch.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct BranchId {
-    /// The lineage of the coordinator's log. Only that log can decide the branch.
+    /// The random name of the coordinator's log. Only that log can decide the branch.
     pub log: Lineage,
     /// The random id that the application gave to the transaction.
     pub transaction_id: TransactionId,
@@ -21,10 +21,10 @@ pub struct BranchId {
 /// attempts. Both only rise, unless the database is restored.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Marks {
-    /// The database has every commit below it, or the coordinator has listed the loss. Their proofs may have been
-    /// deleted.
+    /// The database has every commit below it, or the coordinator has listed the loss. So the *proofs*, the rows that
+    /// show which branches have committed, may be gone below it.
     pub low_water: Floor,
-    /// A mark above every attempt that was acknowledged. Hello reports it, so that a database that was restored from an
-    /// old copy is refused.
+    /// A mark above every attempt that was acknowledged. The agent reports it when it joins, so that a database that
+    /// was restored from an old copy is refused.
     pub promised: Floor,
 }

@@ -1,4 +1,7 @@
 //! The agent's interface: the events that it takes, and the effects that it returns.
+//!
+//! Each branch writes a *proof* row, which is visible exactly when the branch has committed. The database has every
+//! commit below the *low-water mark*, so their proofs may be deleted. A log is named by its *lineage*.
 
 use alloc::vec::Vec;
 
@@ -36,7 +39,7 @@ pub enum Event {
     },
     /// The coordinator sent ABORT for an attempt.
     Abort(Xid),
-    /// The coordinator sent FORGET.
+    /// The coordinator sent FORGET, because an operator has dealt with a branch of this attempt that was lost.
     Forget(Xid),
     /// The coordinator sent this low-water mark, or the database has stored it.
     LowWater(Floor),

@@ -60,6 +60,7 @@ impl Abandoned {
         }
     }
 
+    /// Whether this transaction is known to be abandoned. `false` says nothing.
     pub(crate) fn has(&self, id: &TransactionId) -> bool {
         self.ids.contains(id)
     }

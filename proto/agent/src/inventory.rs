@@ -1,7 +1,9 @@
-//! Compares a database with the coordinator's commits before each Hello, and decides what Hello promises (A12, A15).
+//! Compares a database with the coordinator's commits before each session, and decides what the session's first
+//! message, Hello, promises (A12, A15).
 //!
-//! In every snapshot of an intact database, a committed branch is prepared, has a proof, or is below the stored low-water
-//! mark. A restore takes the mark back together with the data, so the mark says where the comparison must begin.
+//! In every snapshot of an intact database, a committed branch is prepared, has committed its *proof* row, or is below
+//! the stored *low-water mark*, a place in the order of attempts. A restore takes the mark back together with the data,
+//! so the mark says where the comparison must begin.
 //!
 //! The comparison is a fixed sequence of questions, so it is a function over [`Sources`] and not a part of the machine.
 
@@ -22,7 +24,7 @@ pub struct Commit {
     pub xid: Xid,
     /// Its branches in this database.
     pub branches: Vec<BranchId>,
-    /// Whether an operator has settled its loss. It must not be committed then.
+    /// Whether an operator has corrected the data after its loss. It must not be committed then.
     pub is_settled: bool,
 }
 

@@ -1,7 +1,8 @@
 //! The steps of voting for branches and of finishing them.
 //!
-//! A job acknowledges a commit only after it has read the proofs, or a stored mark that explains their absence. Each
-//! step reads only the answer to its own request, and each ending carries all that the machine needs to act on it.
+//! A job acknowledges a commit only after it has read the *proof* row that each branch writes, or a stored low-water
+//! mark above the attempt, which explains their absence. Each step reads only the answer to its own request, and each
+//! ending carries all that the machine needs to act on it.
 
 use alloc::vec::Vec;
 
@@ -32,11 +33,14 @@ pub(crate) enum Step {
     LookUp,
     /// The same, but have the transaction aborted if it is undecided.
     Fence,
+    /// Commit the branches, or roll them back.
     Finish(Goal),
     /// Check that the branches are no longer prepared, because the database's OK is no evidence.
     CheckGone(Goal),
+    /// Find out from the proofs how the branches have ended.
     ReadProofs(Goal),
-    /// Raise the stored `promised` mark above this attempt, which must come before its acknowledgement.
+    /// Raise the stored `promised` mark above this attempt before its acknowledgement, so that an old copy of the
+    /// database can be told from this one.
     Promise(Xid),
 }
 
@@ -47,7 +51,9 @@ pub(crate) enum Next {
     /// The job ends, and the next COMMIT or sweep starts it again. Continuing it later could overrule an operator.
     Failed,
     Voted(Xid, Vote),
+    /// The coordinator's answer allows neither a commit nor a rollback.
     Undecided(Undecided),
+    /// Every branch has committed, and the attempt may be acknowledged.
     Committed(Xid),
     /// Somebody rolled back a branch of this attempt, or the database lost it.
     Lost(Xid, Vec<BranchId>),
@@ -135,6 +141,7 @@ impl Job {
         }
     }
 
+    /// What follows for a commit from the proofs that were `found`, once no branch is prepared.
     fn proven(&self, xid: Xid, found: &[BranchId], marks: Marks) -> Next {
         let missing = self.missing(found);
         // The mark is the stored one, not this agent's: another agent may have deleted the proofs.

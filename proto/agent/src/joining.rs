@@ -1,8 +1,8 @@
 //! Decides whether an agent may begin a session, and what its first message, Hello, promises (A12, A13, A15, A23).
 //!
-//! No mark is raised before the coordinator has admitted the database, so an old copy keeps the evidence against it.
-//! Each start of an agent stores a new *incarnation* in its row of the database, and only that start may raise the
-//! marks.
+//! The agent's row in its database has *marks*, which say how far the database has come in the coordinator's log. None
+//! is raised before an *inventory* has compared the two, so an old copy keeps the evidence against it. Each start of an
+//! agent stores a new *incarnation* in that row, and only that start may raise the marks.
 //!
 //! Each `await` is one read or write of the driver. The simulation lets anything happen between two of them.
 
@@ -67,7 +67,8 @@ pub trait Steps<E>: Sources<E> {
     /// Says Hello, and waits until the coordinator has welcomed the agent to this log. Gives the coordinator's
     /// incarnation.
     fn hello(&mut self, hello: Hello) -> impl Pending<Incarnation, E>;
-    /// Reads the stored coverage, and this log's proofs whose deadline has not passed, which no sweep would find yet.
+    /// Reads the stored [`Coverage`], and the branches of this log that have committed and are not past their deadline.
+    /// No sweep would find their proof rows yet.
     fn leftovers(&mut self) -> impl Pending<(Coverage, Vec<BranchId>), E>;
 }
 

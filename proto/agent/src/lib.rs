@@ -5,6 +5,9 @@
 //! finishes them. Its *sweep* regularly finds those that are still prepared after their deadline, and asks the
 //! coordinator about them.
 //!
+//! An *attempt* is one run of two-phase commit, and a *mark* is a place in the order of a log's attempts. A log is named
+//! by its *lineage*, which changes when it is restored from a backup.
+//!
 //! The machine stores nothing. Everything that it needs after a restart is in the database or in the coordinator's log,
 //! and it acts only on facts that cannot change any more. So several agents and the application may work on one branch
 //! at the same time, and a request may reach the database long after its agent has died.

@@ -1,6 +1,7 @@
 //! Starts the agent's jobs, and acts on their results.
 //!
-//! Each task has at most one request under way, and every list is bounded by [`Limits`].
+//! Each task has at most one request under way, and every list is bounded by [`Limits`]. A *proof* is the row that a
+//! branch commits with its work. A *sweep* looks for branches that are past their deadline, and deletes old proofs.
 
 use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -37,9 +38,10 @@ pub struct Agent {
     limits: Limits,
     /// The log of the last session. There is none before the first.
     log: Option<Lineage>,
-    /// The logs from whose backups that one was restored. Their branches are looked up, and never fenced.
+    /// The logs from whose backups that one was restored. The agent asks about their branches, and never has them
+    /// aborted.
     former: Vec<Lineage>,
-    /// The highest low-water mark that this log has sent.
+    /// The highest mark that this log has sent. Every commit below it is acknowledged, so its proofs may be deleted.
     low_water: Floor,
     jobs: BTreeMap<Task, Job>,
     /// The branches of the attempts that are not decided yet. Losing an entry only leaves an abort to the sweep.
@@ -180,6 +182,7 @@ impl Agent {
         }
     }
 
+    /// Starts a scan, and the deletion of the proofs below the mark, unless the last one still runs.
     fn sweep(&mut self, now: UnixMillis) {
         let Some(log) = self.log else { return };
         if self.scanning.is_none() {
@@ -250,14 +253,12 @@ impl Agent {
     /// A repeated task joins the job that is under way.
     fn start(&mut self, task: Task, branches: Vec<BranchId>, step: Step) {
         if self.jobs.len() < self.limits.max_jobs && !self.jobs.contains_key(&task) {
-            self.run(
-                task,
-                Job {
-                    branches,
-                    step,
-                    is_paused: false,
-                },
-            );
+            let job = Job {
+                branches,
+                step,
+                is_paused: false,
+            };
+            self.run(task, job);
         }
     }
 
@@ -276,6 +277,7 @@ impl Agent {
         }
     }
 
+    /// Gives a job the answer to its request, and acts if the job ends.
     fn advance(&mut self, task: Task, answer: Answer) {
         let Entry::Occupied(entry) = self.jobs.entry(task) else {
             return;

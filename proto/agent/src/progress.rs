@@ -4,7 +4,8 @@
 //! coordinator's log that the agent has heard of. Raising them in a database that lacks commits would hide the loss.
 //!
 //! A dump can be loaded without breaking a connection. One that is older than the agent's last write has an older row.
-//! A newer one can lack only the commits since that write, so their proofs are looked for again before the next.
+//! A newer one can lack only the commits since that write. So their *proofs*, the rows that branches commit with their
+//! work, are looked for again before the next.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -46,11 +47,11 @@ pub struct Row {
 /// back.
 #[derive(Clone, Copy, Debug)]
 pub struct Stored {
-    /// The database's identity.
+    /// The random number that names the database. Its copies have the same one.
     pub identity: Lineage,
-    /// The session's incarnation.
+    /// The number of the agent's start that owns the row.
     pub incarnation: Incarnation,
-    /// The position. It rises even while a hazard holds the mark back.
+    /// The position. It rises even while a lost commit holds the mark back.
     pub position: Lsn,
     /// The low-water mark.
     pub low_water: Floor,
@@ -75,7 +76,7 @@ impl Stored {
     /// # Errors
     /// If it is another.
     pub fn check_identity(self, identity: Lineage) -> Result<(), Stop> {
-        (identity == self.identity).then_some(()).ok_or(Stop::Restored)
+        (identity == self.identity).ok_or(Stop::Restored)
     }
 
     /// Compares marks that were read later.
@@ -83,9 +84,7 @@ impl Stored {
     /// # Errors
     /// If they have gone back.
     pub fn check_marks(self, marks: Marks) -> Result<(), Stop> {
-        (marks.low_water >= self.low_water)
-            .then_some(())
-            .ok_or(Stop::Restored)
+        (marks.low_water >= self.low_water).ok_or(Stop::Restored)
     }
 }
 
@@ -184,6 +183,7 @@ pub struct Plan {
     before: Stored,
     /// What it is to have afterwards.
     after: Stored,
+    /// Where the [`Coverage`] to store begins, if there is one.
     covered_from: Option<Floor>,
 }
 

@@ -36,7 +36,7 @@ pub enum Undecided {
     OtherLog,
     /// The transaction committed, but its list of branches cannot be read.
     NoList,
-    /// An operator closed a hazard of this database, and may have corrected the data already.
+    /// The database had lost this branch. An operator has closed that case, and may have corrected the data already.
     Forgotten,
 }
 
@@ -74,7 +74,8 @@ impl Verdict {
         }
     }
 
-    /// Judges a branch by the coordinator's view of its transaction. `read_list` decodes the operation of the agent `name`.
+    /// Judges a branch by the coordinator's view of its transaction. `read_list` decodes the list of branches that the
+    /// transaction has named for the agent `name`.
     pub fn of(
         branch: &BranchId,
         view: &View,

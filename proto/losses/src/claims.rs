@@ -1,8 +1,8 @@
 //! Keeps a business key that a database has lost from being used by a second transaction (A16).
 //!
-//! A database refuses a key that it has. So if a new transaction names the key of one that is still prepared or
-//! committing there, the database has lost that one. A key that the application deleted belongs to a finished
-//! transaction.
+//! An application may give a transaction a *key*, such as an order's number, and its database refuses a key that it
+//! has. So if a new transaction names the key of one that is still prepared or committing there, the database has lost
+//! that one. A key that the application deleted belongs to a finished transaction.
 
 use std::collections::HashMap;
 

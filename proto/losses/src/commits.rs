@@ -1,7 +1,8 @@
-//! Selects the commits that a database must have, and describes those that it lacks (A15).
+//! Selects the commits that a database must have, for its agent's *inventory*, and describes those that it lacks (A15).
 //!
-//! No retained commit at or above the database's low-water mark is left out, unless an operator has forgotten its hazard
-//! without settling it.
+//! The database has every commit below its low-water *mark*, a place in the order of a log's attempts. No retained
+//! commit from there on is left out, unless it was a *hazard*, a commit that the agent could not carry out, and an
+//! operator has forgotten that without settling the loss.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

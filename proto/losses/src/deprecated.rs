@@ -54,25 +54,19 @@ impl LossMachine {
         &mut self,
         facts: Facts<'_>,
         name: &Name,
-        (logs, evidence): Remembered,
+        (mut logs, evidence): Remembered,
         is_first: bool,
     ) -> Option<Vec<LossRecord>> {
         let (joining, evidence) = evidence.unzip();
-        let evidence = logs
-            .iter()
-            .map(|(log, _)| *log)
-            .zip(evidence.unwrap_or_default())
-            .collect();
-        self.compare_logs(
-            facts,
-            name,
-            LogsReport {
-                logs,
-                evidence,
-                joining,
-                is_first,
-            },
-        )
+        logs.truncate(evidence.as_ref().map_or(usize::MAX, Vec::len));
+        let lineages = logs.iter().map(|(log, _)| *log);
+        let report = LogsReport {
+            evidence: lineages.zip(evidence.unwrap_or_default()).collect(),
+            logs,
+            joining,
+            is_first,
+        };
+        self.compare_logs(facts, name, report)
     }
 
     /// As [`LossMachine::claim_keys`].

@@ -1,8 +1,9 @@
-//! Decides what an agent's inventory changes in the list of losses, and whether its database is admitted (A15).
+//! Decides what an agent's *inventory*, its search for the commits that its database lacks, changes in the list of
+//! losses, and whether the database is admitted (A15). An operator *settles* a loss after correcting the data.
 //!
-//! A loss is *provisional* while the agent is kept out, because the agent may only have reached the wrong copy, or a dump
-//! that is still being loaded. Each inventory then replaces the last. Once the agent is admitted, the database goes on
-//! without those commits, so the loss is made final before that.
+//! A loss is *provisional* while the agent is kept out, because the agent may only have reached the wrong copy, or a
+//! dump that is still being loaded. Each inventory then replaces the last. Once the agent is admitted, the database
+//! goes on without those commits, so the loss is made final before that.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +21,19 @@ use crate::time::{millis, timestamp};
 
 /// An agent's [`Report`], whose fields it repeats, and what the coordinator knows about that database.
 pub struct Inventory {
+    /// The name under which the agent reports.
     pub(crate) database: Name,
+    /// The random number that the database stores. Its copies have the same one.
     pub(crate) identity: Lineage,
+    /// The database has every commit below this place in the order of attempts.
     pub(crate) low_water: Floor,
+    /// The highest record number of the log that it has stored. A correction is in this copy if its settlement is not
+    /// above that.
     pub(crate) position: Lsn,
     pub(crate) missing: Vec<Missing>,
     /// When the oldest missing commit was decided, if the report had no room for it.
     pub(crate) first_omitted: Option<UnixMillis>,
+    /// Whether it lacks the highest attempt that was acknowledged under its name.
     pub(crate) lacks_newest: bool,
     /// Whether this identity holds the name and has acknowledged a commit. Only then can it be refused as an old copy.
     /// An operator accepts an old copy by retiring the name, which makes this false.

@@ -14,7 +14,8 @@
 //! * A *partner* is another database with which it has shared commits. It stores them when it deletes their proofs.
 //!
 //! Before each session, the agent looks for the commits above its mark, and reports those that it lacks: its
-//! *inventory*. docs/internals/losses.md has the whole design.
+//! *inventory*. A commit that it finds gone before it has acknowledged it is a *hazard* instead, which the commit
+//! protocol keeps until an operator forgets it. docs/internals/losses.md has the whole design.
 
 mod claims;
 mod commits;

@@ -1,4 +1,5 @@
-//! Keeps the list of commits that databases have lost, until an operator has settled them (A15, A16).
+//! Keeps the list of commits that databases have lost, until an operator has corrected the data and *settled* them
+//! (A15, A16).
 //!
 //! Each change is one record with the loss's whole state, so a record may be replayed twice. The list includes changes
 //! that are not durable yet, and whoever makes one waits for it before answering.
@@ -43,6 +44,7 @@ pub(crate) fn place(loss: &Loss) -> (String, String) {
     (loss.id.clone(), loss.database.clone())
 }
 
+/// The business key that must be refused because of this entry, if it is unsettled.
 fn lost_key(record: &LossRecord) -> Option<RefusedKey> {
     let loss = record.loss.as_ref().filter(|_| !record.settled)?;
     let key = match Kind::of(loss) {
@@ -54,6 +56,7 @@ fn lost_key(record: &LossRecord) -> Option<RefusedKey> {
     Some(RefusedKey { database, key, id })
 }
 
+/// The time and the id, if this is a single commit that is certainly lost and is unsettled.
 fn open_transaction(record: &LossRecord) -> Option<(UnixMillis, String)> {
     let loss = record.loss.as_ref()?;
     let time = millis(loss.time).filter(|_| !record.settled && Kind::of(loss) == Kind::Lost)?;
@@ -101,9 +104,10 @@ impl Losses {
         }
     }
 
-    /// The low-water mark to send to a participant. It is the lowest possible one while the database has a recent
-    /// unsettled loss, so its stored mark stays below that commit. The next inventory then finds the loss again if this
-    /// list is lost, or if a dump that lacks the correction is restored.
+    /// The low-water mark to send to a participant, which takes all commits below it for done. It is the lowest
+    /// possible one while the database has a recent unsettled loss, so the stored mark stays below that commit. The
+    /// agent then finds the loss again at its next start if this list is lost, or if a dump that lacks the correction
+    /// is restored.
     #[must_use]
     pub fn low_water(&self, machine: &Coordinator, name: &Name, now: impl FnOnce() -> UnixMillis) -> Floor {
         let durable = machine.durable_state();

@@ -1,6 +1,8 @@
 //! Takes what agents, applications and operators say about losses, and returns what the coordinator must do.
 //!
-//! Only the list is stored. Everything else follows from it at a start, or is reported again before it counts.
+//! An agent's *inventory* names the commits that its database lacks, above the low-water *mark* below which it has them
+//! all. Each is listed until an operator *settles* it. Only the list is stored. Everything else follows from it at a
+//! start, or is reported again before it counts.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -189,7 +191,8 @@ impl LossMachine {
         self.databases.entry(name.clone()).or_default()
     }
 
-    /// An operator retires the name. Its agent will take another inventory, and a settlement waits for that.
+    /// An operator retires the name, so that another database may take it. Its agent will take another inventory, and a
+    /// settlement waits for that.
     pub fn retire(&mut self, facts: Facts<'_>, name: &Name) {
         self.scans.forget(name);
         self.database(facts, name).expected_until = facts.uptime + REJOIN_MS;
@@ -297,10 +300,8 @@ impl LossMachine {
             has_transaction: &|id| facts.machine.find_view(id).is_some() || facts.archive.has(id),
         };
         let has_commit = |log, place| facts.first_attempt(log, place) == Some(place);
-        Some(
-            self.other_logs
-                .plan_after(facts.losses, &own, &has_commit, reporter, &mut self.compared),
-        )
+        let (logs, compared) = (&self.other_logs, &mut self.compared);
+        Some(logs.plan_after(facts.losses, &own, &has_commit, reporter, compared))
     }
 
     /// The earlier logs of which everything is settled. Once the list is durable, the databases may store them as
@@ -350,7 +351,8 @@ impl LossMachine {
     }
 }
 
-/// The hazards of databases that no operator has forgotten, each with its attempt.
+/// The *hazards* that no operator has forgotten, each with its attempt. Those are commits of which a database had lost
+/// its branch before it could acknowledge.
 pub fn hazards(machine: &Coordinator) -> impl Iterator<Item = (Xid, Loss)> {
     let all = machine.durable_state().heuristics.iter();
     let open = all.filter(|(_, entry)| entry.what == Heuristic::Hazard && entry.forget.is_none());

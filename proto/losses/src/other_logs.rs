@@ -1,8 +1,9 @@
-//! Compares what the databases remember of a log that is lost, wholly or since a backup (A23).
+//! Compares what the databases remember of a coordinator's log that is lost, wholly or since a backup (A23).
 //!
-//! No inventory can show that a database lacks commits which the log has lost too. Only another database can. This file
-//! decides which logs are lost, and `comparison` what follows for each database. Several coordinators may share a
-//! database, so an unknown log is not always a lost one.
+//! A log is named by its *lineage*. If it lacks a commit that a database lacks too, only another database can show
+//! that. This file decides which logs are lost, and `comparison` what follows for each database. Several coordinators
+//! may share a database, so an unknown log is not always a lost one. A *mark* is a place in the order of a log's
+//! *attempts*, its runs of two-phase commit.
 
 mod comparison;
 
@@ -43,7 +44,7 @@ pub struct Remains {
     pub stored: Option<UnixMillis>,
     /// Whether it has acknowledged a commit.
     pub has_commits: bool,
-    /// The branches with a proof.
+    /// The branches that have committed, by the *proof* row that each one writes.
     pub proven: BTreeSet<BranchId>,
     /// The prepared branches.
     pub prepared: BTreeSet<BranchId>,
@@ -93,14 +94,15 @@ pub struct LogsReport {
     pub logs: Vec<(Lineage, Remains)>,
     /// More about each of them. It is empty if the agent is older than 0.1.5.
     pub evidence: BTreeMap<Lineage, Evidence>,
-    /// The log that the agent is joining. `None` if the agent is older than 0.1.5.
+    /// The log that the agent believes to be the coordinator's. `None` if the agent is older than 0.1.5.
     pub joining: Option<Lineage>,
     /// Whether the database has no marks of the coordinator's log yet.
     pub is_first: bool,
 }
 
 impl LogsReport {
-    /// Whether this may be another copy than the one that reported before, so that earlier reports must not count.
+    /// Whether this may be another copy than the one that reported before, so that earlier reports must not count. An
+    /// agent before 0.1.5 is never taken for one.
     pub(crate) fn is_new_copy(&self) -> bool {
         self.is_first && self.joining.is_some()
     }
@@ -119,13 +121,13 @@ pub struct OwnLog<'a> {
     pub began: UnixMillis,
     /// The lineages from whose backups it was restored.
     pub former: &'a [Lineage],
-    /// Whether it has an attempt of this log at or above this mark.
+    /// Whether the own log has any attempt of the given lineage at or above the mark.
     pub has_attempt: &'a dyn Fn(Lineage, Floor) -> bool,
-    /// Whether it has this transaction, so that an inventory compares it.
+    /// Whether the own log has this transaction. Each agent then looks for it before its next session.
     pub has_transaction: &'a dyn Fn(&TransactionId) -> bool,
 }
 
-/// When this log was created or, if it is a restored one, when it took over.
+/// When this log was created or, if it is a restored one, when an operator accepted it. Until then, it is `now`.
 #[must_use]
 pub fn log_began(machine: &Coordinator, now: UnixMillis) -> UnixMillis {
     let durable = machine.durable_state();
@@ -216,14 +218,9 @@ fn withdrawn(record: &LossRecord) -> LossRecord {
 impl OtherLogs {
     /// Takes the report of an agent before 0.1.5, which has only [`LogsReport::logs`] and [`LogsReport::is_first`].
     pub fn note(&mut self, database: &Name, logs: Vec<(Lineage, Remains)>, is_first: bool) {
-        self.take(
-            database,
-            LogsReport {
-                logs,
-                is_first,
-                ..LogsReport::default()
-            },
-        );
+        let mut report = LogsReport::default();
+        (report.logs, report.is_first) = (logs, is_first);
+        self.take(database, report);
     }
 
     /// Replaces a database's last report.
@@ -243,12 +240,9 @@ impl OtherLogs {
         for (lineage, mut remains) in report.logs {
             let log = self.logs.entry(lineage).or_default();
             log.came_first |= report.is_first;
-            log.evidence.extend(
-                report
-                    .evidence
-                    .remove(&lineage)
-                    .map(|one| (database.clone(), one)),
-            );
+            if let Some(evidence) = report.evidence.remove(&lineage) {
+                log.evidence.insert(database.clone(), evidence);
+            }
             if let Some(earlier) = before.remove(&lineage) {
                 log.has_advanced |= earlier.stored < remains.stored;
                 remains.keep(earlier);
@@ -273,7 +267,8 @@ impl OtherLogs {
         self.logs.keys().copied().filter(is_closed).collect()
     }
 
-    /// Compares all databases, and returns the records that bring the list up to date, in order.
+    /// Compares all databases, and returns the records that bring the list of losses up to date, in order. It takes an
+    /// attempt for known if the own log has that one or a later one.
     #[must_use]
     pub fn plan(&self, losses: &Losses, own: &OwnLog<'_>) -> Vec<LossRecord> {
         self.plan_after(losses, own, own.has_attempt, None, &mut Compared::default())
@@ -323,11 +318,12 @@ impl OtherLogs {
         changes
     }
 
-    /// The logs that this one may have replaced, and then those that belong to other coordinators. Some are neither.
+    /// The logs that this one has replaced and that must be compared, and then those that belong to other coordinators.
+    /// Some are neither.
     fn sort(&self, losses: &Losses, own: &OwnLog<'_>) -> (Vec<Entry<'_>>, Vec<Entry<'_>>) {
         let all = self.logs.iter().map(|(lineage, log)| (*lineage, log));
         let (former, foreign): (Vec<_>, Vec<_>) = all.partition(|(lineage, _)| own.former.contains(lineage));
-        // A log that another coordinator has closed is that one's past.
+        // Beside another coordinator, a closed log is that one's past, unless its loss was settled here.
         let has_neighbour = foreign.iter().any(|(_, log)| log.is_alive(own));
         let is_settled = |lineage| {
             losses
@@ -337,17 +333,18 @@ impl OtherLogs {
         let is_others = |(lineage, log): &Entry<'_>| {
             log.is_alive(own) || has_neighbour && log.is_closed() && !is_settled(*lineage)
         };
-        let (cleared, mut dead): (Vec<_>, Vec<_>) = foreign.into_iter().partition(is_others);
+        let (others, mut dead): (Vec<_>, Vec<_>) = foreign.into_iter().partition(is_others);
+        // A log with acknowledged commits is left alone if every database met it only after the own one.
         dead.retain(|(lineage, log)| log.came_first || is_listed(losses, *lineage) || !log.has_commits());
-        // An older version closes no log, so each is taken to be closed by the next. One without times was lost before
-        // the upgrade.
+        // Agents before 0.1.5 close no log, so the newest one always counts, and so does the newest that the own log
+        // was restored from. One without times was lost before the upgrade.
         let last = |logs: &[Entry<'_>]| {
             let used = logs.iter().filter(|(_, log)| log.has_commits() && log.has_time());
             used.map(|(lineage, log)| (log.reach(), *lineage)).max()
         };
         let last = [last(&former), last(&dead).max(last(&former))].map(|one| Some(one?.1));
         let is_lost = |(lineage, log): &Entry<'_>| last.contains(&Some(*lineage)) || log.is_open();
-        (former.into_iter().chain(dead).filter(is_lost).collect(), cleared)
+        (former.into_iter().chain(dead).filter(is_lost).collect(), others)
     }
 }
 

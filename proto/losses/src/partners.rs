@@ -1,4 +1,5 @@
-//! Converts partners, and the answer about proofs, to and from their messages.
+//! Converts *partners*, the other databases with which one has shared commits, to and from their messages. It does the
+//! same for the answer that says which proofs of commits a database may delete.
 
 use covenant_agent::progress::{Fate, Partner, Partners, Release};
 use covenant_codec::ids;

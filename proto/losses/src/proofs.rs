@@ -1,7 +1,7 @@
-//! Decides when a proof is no longer evidence, and what its database must store in its place (A10).
+//! Decides when a *proof*, the row that a branch commits with its work, may be deleted (A10).
 //!
 //! If the log is lost, a proof is all that shows that a transaction committed. So it stays while any other branch of
-//! that transaction may still be prepared.
+//! that transaction may still be prepared. In its place, the database stores the other databases as its *partners*.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +23,8 @@ const RESOURCE_WAIT_MS: UnixMillis = 5_000;
 
 impl LossMachine {
     /// Says which proofs of the database `name` may be deleted, and which partners it must store in the same
-    /// transaction. `low_water` is the mark that it has stored. Each proof comes with its transaction, if the log has
-    /// that.
+    /// transaction. It has stored that it has every commit below `low_water`. Each proof comes with its transaction, if
+    /// the log has that.
     pub fn release(
         &mut self,
         facts: Facts<'_>,

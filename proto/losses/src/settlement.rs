@@ -1,10 +1,10 @@
-//! Leads an operator's settlement through its states: the agents join, the keys are corrected, the records are written,
-//! and the agents store their marks (A15).
+//! Leads a *settlement*, an operator's word that the data of a lost commit is corrected, through its states: the agents
+//! join, the business keys are corrected, the records are written, and the agents store their progress (A15).
 //!
-//! An inventory lists a settled loss again unless the database has stored a position since. So a settlement waits for
-//! the inventory that follows a retirement, and then for that position. It also waits for the other databases to delete
-//! their proofs, which would bring the loss back as a doubt if the log were lost (A23). Each state can be repeated after
-//! a takeover.
+//! An agent's *inventory* lists a settled loss again unless the database has stored a later position of the log. So a
+//! settlement waits for the inventory that follows when a name is retired, and then for that position. It also waits
+//! for the other databases to delete their proofs of the commit, which would bring the loss back as a doubt if the log
+//! were lost (A23). Each state can be repeated after a takeover.
 
 use std::collections::{BTreeMap, BTreeSet};
 

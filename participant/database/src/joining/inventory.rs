@@ -1,4 +1,5 @@
-//! Answers the questions of an inventory (A12, A15) with SQL and with calls to the coordinator. It decides nothing.
+//! Answers the questions of an *inventory*, which looks for the coordinator's commits in the database (A12, A15). It
+//! decides nothing, and [`Sources`] says what each answer guarantees.
 
 use covenant_agent::inventory::{Commit, Page, Report, Sources};
 use covenant_agent::xa::{self, MAX_DURATION_MS, XaId};

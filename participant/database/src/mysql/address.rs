@@ -114,6 +114,7 @@ impl Address {
         })
     }
 
+    /// A text that is the same for all addresses of one host and port, or of one socket.
     pub(crate) fn host(&self) -> String {
         let options = mysql_async::Opts::from(self.options.clone());
         format!(
@@ -122,16 +123,16 @@ impl Address {
         )
     }
 
+    /// Adds the options and the password with which a client program connects as the agent does. `more` come before the
+    /// database's name.
     pub(crate) fn address_program(
         &self,
         command: &mut std::process::Command,
         is_mariadb: bool,
         more: &[&str],
     ) {
-        let (options, mode) = (
-            mysql_async::Opts::from(self.options.clone()),
-            tls_mode(&self.given),
-        );
+        let options = mysql_async::Opts::from(self.options.clone());
+        let mode = tls_mode(&self.given);
         // An option file could name another server, or leave tables out. MySQL reads ~/.mylogin.cnf even without defaults.
         command
             .arg("--no-defaults")

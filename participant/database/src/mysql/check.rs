@@ -78,6 +78,7 @@ const PROBES: [(&str, &str); 5] = [
 
 const HAS_IDENTITY: &str = "SELECT 1 FROM covenant_identity";
 
+/// Connects, and lists every problem. It changes nothing.
 pub(crate) async fn check(address: &Address) -> Result<Checked, Error> {
     let mut connection = address.connect().await?;
     let (server, mut problems) = settings(&mut connection, address.is_durable).await?;
@@ -114,6 +115,7 @@ pub(crate) async fn check(address: &Address) -> Result<Checked, Error> {
     Ok(Checked { server, problems })
 }
 
+/// Fails if a setting of the server would make the agent refuse it.
 pub(crate) async fn check_again(connection: &mut Conn, is_durable: bool) -> Result<(), Error> {
     Error::if_refused(settings(connection, is_durable).await?.1)
 }
@@ -284,6 +286,7 @@ pub(crate) async fn rights_on_waits(connection: &mut Conn) -> Result<Vec<Problem
     Ok(found)
 }
 
+/// Warns of the tables whose changes cannot be rolled back.
 async fn engines(connection: &mut Conn) -> Result<Vec<Problem>, Error> {
     let tables = format!(
         "SELECT table_name, t.engine FROM information_schema.tables t JOIN information_schema.engines e ON e.engine = t.engine \

@@ -66,7 +66,7 @@ pub(crate) async fn check_sees_all(connection: &mut Conn) -> Result<(), Error> {
     let why = format!(
         "a dump by {account} could lack tables, triggers or routines; run GRANT {rights} ON {on}.* TO {grantee}"
     );
-    lacking.is_empty().then_some(()).ok_or(Error::Statement(why))
+    lacking.is_empty().ok_or(Error::Statement(why))
 }
 
 /// Runs a statement that cannot succeed, and returns its error if that has one of these codes.

@@ -1,4 +1,5 @@
-//! Holds the agent's statements for MySQL and MariaDB.
+//! Holds the agent's statements for MySQL and MariaDB. The methods of `Connection` with the same names say what each
+//! guarantees.
 
 mod address;
 mod check;
@@ -163,6 +164,7 @@ pub(crate) async fn find_prepared(connection: &mut Conn, ids: &[XaId]) -> Result
     Ok(listed(connection.query("XA RECOVER").await?, ids))
 }
 
+/// Reads the agent's row, and then finds these branches among the prepared ones, in one round trip.
 pub(crate) async fn look(
     connection: &mut Conn,
     RowKey { tag, log }: &RowKey,
@@ -173,6 +175,7 @@ pub(crate) async fn look(
     Ok((start.pop().map(texts), listed(recovered, ids)))
 }
 
+/// Commits a branch, checks that it is gone, and reads its proof row, in one round trip.
 pub(crate) async fn commit_and_read(
     connection: &mut Conn,
     key: &RowKey,
@@ -202,6 +205,7 @@ pub(crate) async fn finish(connection: &mut Conn, verb: &str, id: &XaId) -> Resu
     }
 }
 
+/// Reads the agent's marks, and the proof rows of all branches with these deadlines, in one snapshot.
 pub(crate) async fn proofs(connection: &mut Conn, key: &RowKey, deadlines: &[i64]) -> Result<Proofs, Error> {
     Ok(proofs_in(connection.query(read_proofs(key, deadlines)).await?))
 }

@@ -1,6 +1,6 @@
 //! Finds out which prepared branch an InnoDB transaction is. No list of MySQL or MariaDB has both ids.
 //!
-//! A probe asks for a shared lock on the branch's proof, which only that branch can hold. It waits until the list of lock waits
+//! A probe asks for a shared lock on the row that the branch has written as its *proof*, which only that branch can hold. It waits until the list of lock waits
 //! has named its blocker, and is then cancelled.
 
 use std::collections::{BTreeMap, BTreeSet};

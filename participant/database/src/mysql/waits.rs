@@ -333,6 +333,7 @@ fn unless_denied<T>(result: mysql_async::Result<T>) -> Result<Option<T>, Error> 
     }
 }
 
+/// Describes the holder or the waiter of a lock. `transaction` is its id, and whether it is another coordinator's.
 fn owner(transaction: Option<(String, bool)>, session: String, prepared: bool) -> LockOwner {
     let (transaction_id, foreign) = transaction.unwrap_or((String::new(), true));
     LockOwner {

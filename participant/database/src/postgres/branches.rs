@@ -1,6 +1,8 @@
-//! Holds the statements that PostgreSQL runs for every branch: the look before the vote, the commit, and the proof.
+//! Holds the statements that PostgreSQL runs for every branch: the *look* for it before the vote, the commit, and the
+//! reading of the *proof* row that it has written.
 //!
-//! Each takes one round trip, and is prepared if it has a plan.
+//! Each takes one round trip, and is prepared if it has a plan. The agent's row of *marks* is read with them, to show a
+//! database that has gone back.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, MutexGuard, PoisonError};
@@ -81,6 +83,7 @@ impl Connection {
         self.hints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Runs the statement, with `first` as its first parameter. It fails if a wait for a standby was cancelled.
     async fn with_marks(
         &self,
         statement: &WithMarks,
@@ -105,6 +108,7 @@ impl Connection {
         Ok(listed(&gids, &rows))
     }
 
+    /// Reads the columns of the agent's row, and says for each branch whether it is prepared and may be finished.
     pub(crate) async fn look(
         &mut self,
         key: &RowKey,
@@ -123,14 +127,13 @@ impl Connection {
         self.with_marks(&WAIT, &"", key).await.map(drop)
     }
 
+    /// Reads the marks, and the proofs of all branches with these deadlines, in one snapshot.
     pub(crate) async fn proofs(&self, key: &RowKey, deadlines: &[i64]) -> Result<Proofs, Error> {
         let rows = self.with_marks(&PROOFS, &deadlines, key).await?;
         let marks: Vec<Option<i64>> = rows[0].get(1);
         let marks = std::array::from_fn(|at| marks[at].unwrap_or_default().cast_unsigned());
-        let (marks, found) = (
-            reads::marks(marks),
-            rows[0].get::<_, Vec<String>>(2).into_iter().collect(),
-        );
+        let marks = reads::marks(marks);
+        let found = rows[0].get::<_, Vec<String>>(2).into_iter().collect();
         Ok(Proofs { marks, found })
     }
 
@@ -179,6 +182,7 @@ impl Connection {
         Ok(result)
     }
 
+    /// Commits a branch, and reads its proof in the same round trip. A missing proof means nothing.
     pub(crate) async fn commit_and_read(&self, key: &RowKey, id: &XaId) -> Result<Finished<Proofs>, Error> {
         let deadlines = [id.branch.deadline.cast_signed()];
         let (is_gone, proofs) = join(self.finish("COMMIT", id), self.proofs(key, &deadlines)).await;

@@ -1,4 +1,4 @@
-//! Keeps the branches of one database from writing their proofs, and so from preparing (U1).
+//! Keeps the branches of one database from writing their *proof* rows, which each does just before it prepares (U1).
 //!
 //! A gate is a lock in an open transaction that writes nothing. So it ends with its session, and reaches no replica.
 
@@ -160,6 +160,7 @@ impl Gate {
         }
     }
 
+    /// The query that locks the proofs in MySQL and MariaDB, with the gaps in which new ones would go.
     fn range(&self) -> String {
         format!(
             "SELECT COUNT(*) FROM covenant_proof FORCE INDEX (PRIMARY) WHERE deadline > {} FOR UPDATE",

@@ -44,7 +44,8 @@ pub enum Error {
     Broken(String),
 }
 
-/// The connections of a quiet point. Dropping it lets the applications go on.
+/// The connections of a quiet point, each with a *gate*: a lock that keeps branches from preparing. Dropping it lets
+/// the applications go on.
 pub struct Quiet(Vec<Gate>);
 
 impl Quiet {
@@ -119,7 +120,8 @@ impl Quiet {
         ))
     }
 
-    /// Reads the position of each database. They count only if [`Quiet::cover`] succeeds afterwards.
+    /// Reads how far each server has written its write-ahead log or binary log. That counts only if [`Quiet::cover`]
+    /// succeeds afterwards.
     ///
     /// # Errors
     /// If a database fails.

@@ -34,6 +34,7 @@ impl Attestations {
         Duration::as_millis(&(moment - self.began)) as Millis
     }
 
+    /// The OID of the agent's role, if it accepts attestations.
     pub(super) fn role(&self) -> Option<u32> {
         self.judge.as_ref().map(Judge::role)
     }
@@ -45,6 +46,7 @@ impl Attestations {
         }
     }
 
+    /// Notes that a COMMIT has arrived. If it stays unacknowledged for long, the agent looks again for every vote.
     pub(super) fn note_commit(&mut self, xid: Xid) {
         let now = self.time_of(Instant::now());
         if let Some(judge) = &mut self.judge {

@@ -1,7 +1,7 @@
-//! Finishes branches, and keeps the reading of their proofs off the caller's path.
+//! Finishes branches, and keeps the reading of their *proofs*, the rows that show a commit, off the caller's path.
 //!
-//! If the caller wants an early answer, PostgreSQL's OK answers it, and the proof waits for others (A24). Any other commit
-//! reads its proof in the same round trip if it is the only one, and in the next batch otherwise.
+//! If the caller wants an early answer, PostgreSQL's OK answers it, and the proof waits for others (A24). Any other
+//! commit reads its proof in the same round trip if it is the only one, and in the next batch otherwise.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -66,6 +66,7 @@ impl Session<'_> {
         self.step(Event::Commit { xid, branches });
     }
 
+    /// Starts to commit or roll back a task's branches. [`Session::finished`] takes the result.
     pub(super) fn finish(&mut self, task: Task, decision: Decision, branches: Vec<BranchId>) {
         let (work, commits) = (self.work, &mut self.commits);
         let is_awaited = matches!(task, Task::Commit(xid) if !commits.early.contains(&xid));

@@ -66,7 +66,8 @@ impl Work<'_> {
         format!("test {} {:032x}", self.tables.tag, self.tables.log.0)
     }
 
-    /// Returns the pause until the next test.
+    /// Tests the database, unless an idle agent can rely on a neighbour's test. Returns the pause until the next one,
+    /// and fails only if the session must end.
     async fn test(&self, tests: &mut Tests) -> Result<Duration, Error> {
         let (neighbours, mut conditions, mut turn) = (self.neighbours, None, None);
         let is_resting = self.activity.is_idle() && !tests.has_failed;
@@ -149,6 +150,7 @@ impl Work<'_> {
         TEST_PERIOD
     }
 
+    /// Sets or clears the problem that operators see, and has a change reported soon.
     fn show(&self, problem: Option<String>) {
         if std::mem::replace(&mut *self.problem(), problem.clone()) != problem {
             self.stirred.notify_one();

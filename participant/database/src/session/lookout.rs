@@ -1,7 +1,7 @@
 //! Wakes an idle agent when its server shows a prepared transaction or a lock wait in its database (A27).
 //!
 //! One of the idle agents of a server, the *lookout*, asks for all of them on its own connection. It holds a lock
-//! meanwhile, the *post*, for which the others wait.
+//! meanwhile, the *post*, for which the others wait. Each of its queries is a *glance*.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -66,6 +66,7 @@ impl Work<'_> {
         }
     }
 
+    /// Wakes this agent whenever a glance shows something in its database.
     async fn listen(&self, lookout: &Lookout) -> Infallible {
         let mut found = lookout.found.subscribe();
         loop {
@@ -118,6 +119,7 @@ impl Work<'_> {
         }
     }
 
+    /// Prepares for this agent's first glance.
     async fn begin(&self, with_waits: bool) -> Result<Glances, Error> {
         let begin = async |connection: &mut Connection| {
             let glances = Glances::start(connection, self.database, self.tables.log, with_waits).await?;

@@ -1,7 +1,8 @@
-//! Looks up proofs and keys for an operator, and corrects the keys of losses that an operator settles.
+//! Looks up *proofs*, the rows that show which branches have committed, and business keys for an operator. It also
+//! corrects the keys of lost commits that an operator settles.
 //!
-//! It uses a connection of its own, because finding a key by its transaction reads the whole table. Many idle agents would
-//! all log in at once, so they use the one that they have.
+//! It uses a connection of its own, because finding a key by its transaction reads the whole table. Many idle agents
+//! would all log in at once, so they use the one that they have.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -88,17 +88,20 @@ enum Done {
 struct Session<'a> {
     machine: Agent,
     work: &'a Work<'a>,
+    /// The logs from whose backups the coordinator's was restored. Their branches are this agent's too.
     former: Vec<Lineage>,
+    /// The logs of a site that this one is a copy of. Their branches are never touched.
     originals: Vec<Lineage>,
     reporter: &'a mut Reporter,
     pace: Pace,
     running: FuturesUnordered<BoxFuture<'a, Done>>,
     lanes: [Queue; 3],
-    /// The highest mark that a job wants promised.
+    /// The highest mark that a job wants stored before it acknowledges its commit.
     to_promise: Floor,
     commits: Commits,
     attestations: Attestations,
-    /// The attempt whose attestation was accepted, while the machine takes its PREPARE.
+    /// The attempt whose vote needs no query, because the library's word was accepted. It is set only during its
+    /// PREPARE.
     attested: Option<Xid>,
     /// The branches that each undecided attempt's PREPARE has named, and whether its caller wants an early answer. An
     /// attempt has one operation, so its COMMIT record has the same list.
@@ -106,7 +109,7 @@ struct Session<'a> {
     /// The attempts whose list is being fetched from their COMMIT record.
     fetching: BTreeSet<Xid>,
     unsent: Vec<v1::ParticipantMessage>,
-    /// The highest position that the coordinator has sent.
+    /// The highest record number of its log that the coordinator has sent.
     position: Lsn,
     sweeps: Sweeps,
     /// Whether a sweep is waiting for the coordinator's clock. No other begins meanwhile.

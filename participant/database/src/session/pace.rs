@@ -1,5 +1,5 @@
 //! Decides when a session sweeps (A27). It does so every second, but may *rest* while the agent is idle and its last
-//! sweep has left nothing to follow up. A rest lasts until the next thorough sweep.
+//! sweep has left nothing to follow up. A rest lasts at most until the next thorough sweep.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Carries out the checks and writes that `covenant_agent::progress` plans (A22).
+//!
+//! The agent's row has the highest *position*, or record number, of the coordinator's log that it has heard of, and the
+//! *low-water mark*, below which the database has every commit. Both only rise, unless the database is restored.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -25,6 +28,7 @@ pub(super) struct Step {
 /// Writes the agent's row of marks, and never into a database that has gone back.
 pub(super) struct Writer {
     tables: Tables,
+    /// How long the server lets the agent be silent in a transaction, before it ends the session and frees the locks.
     pub(super) max_silence: Duration,
     rules: Mutex<Progress>,
     /// Whoever carries out a plan holds this lock.
@@ -45,6 +49,7 @@ impl Writer {
         self.rules.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// What any later read of the row must have at least.
     pub(super) fn stored(&self) -> Stored {
         self.rules().stored()
     }
@@ -56,6 +61,7 @@ impl Writer {
         Ok(stored.check_identity(tables::describe(connection).await?.1)?)
     }
 
+    /// Reads the row, and looks for the proofs of the commits that were acknowledged since the last write.
     async fn read(&self, connection: &mut Connection, plan: &Plan) -> Result<Reading, Error> {
         let mut has_expected = true;
         for branches in plan.expected.chunks(CHUNK) {

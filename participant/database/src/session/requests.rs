@@ -1,7 +1,7 @@
 //! Starts the state machine's requests, and combines those that one statement can answer.
 //!
 //! Each request gets exactly one answer, from a snapshot that is newer than the request or, for the proof of a lone
-//! commit, newer than that commit. Only an attestation answers from an earlier time.
+//! commit, newer than that commit. Only a vote that relies on a library's word answers from an earlier time.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ const NEAR: Duration = Duration::from_micros(500);
 /// The most reads of one kind that are under way to such a server.
 const MAX_OVERLAP: usize = 4;
 
-/// A kind of request. While its statement is under way, the next batch grows, which saves the server's time.
+/// A kind of request: the list of prepared branches, the proofs of committed ones, or the write that must precede an
+/// acknowledgement. While its statement is under way, the next batch grows, which saves the server's time.
 #[derive(Clone, Copy)]
 pub(super) enum Lane {
     List,

@@ -37,6 +37,7 @@ impl Work<'_> {
         }
     }
 
+    /// Answers on one stream until that ends. The stamp 0 asks whether another coordinator uses the database.
     async fn answer_stream(&self, own: &[String]) -> Result<(), Error> {
         let (answers, unsent) = mpsc::channel(1);
         let first = ServeStampsRequest {

@@ -1,9 +1,10 @@
-//! Plans each sweep's statements, and gives their results to the state machine and to the report.
+//! Plans each *sweep*, the agent's regular look for overdue branches, and gives its results to the state machine and to
+//! the report.
 //!
-//! A sweep always lists the prepared branches, even when it leaves out everything else.
-//!
-//! Deleted proofs stay in their table for as long as a query holds back vacuum, or InnoDB's purge. So only the first sweep
-//! reads all overdue proofs. Later ones read those that have become overdue, and look for the few others by their keys.
+//! A sweep always lists the prepared branches, even when it leaves out everything else. Each committed branch has left
+//! a *proof* row. Deleted ones stay in their table for as long as a query holds back vacuum, or InnoDB's purge. So only
+//! the first sweep reads all overdue proofs. Later ones read those that have become overdue, and look for the few
+//! others by their keys.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +35,8 @@ pub(super) struct Sweeps {
     has_stored: bool,
     /// The coordinator's clock at the last sweep.
     now: UnixMillis,
-    /// The low-water mark that the coordinator sent last.
+    /// The mark that the coordinator sent last: every commit below it is acknowledged. It is the lowest possible one
+    /// while a loss is unsettled.
     low_water: Floor,
     /// The deadline up to which the proofs were read.
     read_until: UnixMillis,
@@ -59,7 +61,8 @@ impl Sweeps {
         self.low_water = mark;
     }
 
-    /// As [`Sweep::proofs`].
+    /// The deadline from which the next sweep reads proofs, and the older branches to look for. With too many proofs,
+    /// only a thorough sweep reads any.
     fn proofs_to_read(&self, is_thorough: bool) -> Option<(UnixMillis, Vec<BranchId>)> {
         if self.has_more || self.proofs.len() + self.late.len() > MANY_PROOFS {
             return is_thorough.then(|| (0, Vec::new()));
@@ -72,6 +75,7 @@ impl Sweeps {
 }
 
 impl Session<'_> {
+    /// Decides what the sweep at this time of the coordinator's clock reads and stores.
     pub(super) fn plan_sweep(&mut self, now: UnixMillis) -> Sweep {
         let sweeps = &mut self.sweeps;
         let is_thorough = self.pace.take_thorough(self.work.activity.is_idle());
@@ -102,6 +106,7 @@ impl Session<'_> {
         }
     }
 
+    /// Takes a sweep's result, reports it, and lets the sweeps rest if nothing is left to follow up.
     pub(super) fn scanned(&mut self, mut scan: Scan) {
         // MySQL also lists the branches of the site that this one was restored from. Nobody may resolve them here (N9).
         scan.prepared

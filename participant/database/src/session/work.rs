@@ -1,6 +1,7 @@
 //! Carries out the requests of a session, on its connections and at the coordinator.
 //!
-//! It checks that the database was not restored before it votes, and at each sweep.
+//! A *proof* is the row that a branch commits with its work. The agent's own row has *marks*, which only rise. So the
+//! session reads them before it votes and at each sweep, and ends if the database has gone back.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -24,7 +25,7 @@ use crate::reads::{Finished, Instance};
 use crate::tables::Tables;
 use crate::{Database, Error, other_logs};
 
-/// The most calls to the coordinator at a time, so that a backlog does not fill its queue.
+/// The most questions about branches that the coordinator gets at a time, so that a backlog does not fill its queue.
 const MAX_CALLS: usize = 64;
 
 /// Two connections are left for votes and acknowledgements, so that these do not wait for an fsync.
@@ -36,12 +37,13 @@ pub(super) type Batch = Vec<(Task, Vec<BranchId>)>;
 /// What one sweep does in the database, besides listing the prepared transactions.
 pub(super) struct Sweep {
     pub(super) now: UnixMillis,
+    /// What it stores in the agent's row.
     pub(super) progress: Step,
-    /// Whether it only lists them, and neither checks nor stores the agent's row.
+    /// Whether it leaves that row alone. `checks` is then false, and `proofs` is `None`.
     pub(super) is_brief: bool,
-    /// Whether it checks the server's settings again, and reports the other logs.
+    /// Whether it is thorough: it checks the server's settings, reports the other logs, and asks about every old proof.
     pub(super) checks: bool,
-    /// The deadline from which it reads the overdue proofs, and the older branches whose proofs it looks for.
+    /// It reads the proofs of the branches whose deadline lies between this time and now, and of these older branches.
     pub(super) proofs: Option<(UnixMillis, Vec<BranchId>)>,
 }
 
@@ -49,6 +51,7 @@ pub(super) struct Sweep {
 pub(super) struct Scan {
     pub(super) now: UnixMillis,
     pub(super) prepared: Vec<Prepared>,
+    /// The branches that have committed and are past their deadline, as far as [`Sweep::proofs`] asked for them.
     pub(super) overdue_proofs: Option<Vec<BranchId>>,
 }
 
@@ -57,19 +60,22 @@ pub(super) struct Work<'a> {
     agent: &'a Context,
     pub(super) coordinator: &'a Coordinator,
     pub(super) database: &'a Database,
+    /// What it shares with the agents of other databases on the same server.
     pub(super) neighbours: &'a Neighbours,
+    /// Whether the database has been in use lately. An idle agent sends few queries.
     pub(super) activity: &'a Activity,
-    /// Ends a rest of the sweeps.
+    /// Makes an idle agent sweep soon.
     pub(super) stirred: Notify,
     pub(super) tables: Tables,
-    /// Why the last tests of the database failed.
+    /// Why the regular test write has failed, until one succeeds. The next sweep reports it to operators.
     problem: Mutex<Option<String>>,
+    /// The only writer of the low-water mark.
     pub(super) progress: Writer,
     /// Whether the database had marks of other logs when the session began.
     has_other_logs: bool,
     /// The running server on which the database was admitted.
     pub(super) instance: Instance,
-    /// What the server calls the database.
+    /// The database's name on its server, by which the server's lists show it.
     pub(super) place: String,
     pub(super) pool: Pool,
     writers: Semaphore,
@@ -128,8 +134,9 @@ impl<'a> Work<'a> {
         self.pool.with(work).await
     }
 
-    /// Finds the batch's branches among the prepared ones. Before a vote, it also makes sure that the database has not
-    /// gone back, and that the synchronous standbys have the branches.
+    /// Finds the batch's branches among the prepared ones, and whether the agent's login has the right to finish them.
+    /// Before a vote, it also makes sure that the database has not gone back, and that the synchronous standbys have
+    /// the branches.
     pub(super) async fn list_prepared(&self, batch: &Batch) -> Result<Vec<Answer>, Error> {
         let (branches, stored) = (flat(batch), self.progress.stored());
         let has_vote = batch.iter().any(|(task, _)| matches!(task, Task::Vote(_)));
@@ -160,7 +167,8 @@ impl<'a> Work<'a> {
         Ok(batch.iter().map(answer).collect())
     }
 
-    /// Reads the batch's proofs, which all belong to `log`. It fails if the marks in the same snapshot have gone back.
+    /// Reads the batch's proofs, which all belong to `log`. For the session's own log, it fails if the marks in the
+    /// same snapshot have gone back.
     pub(super) async fn read_proofs(&self, log: Lineage, batch: &Batch) -> Result<Vec<Answer>, Error> {
         let (tables, branches) = (Tables { log, ..self.tables }, flat(batch));
         let stored = self.progress.stored();
@@ -181,6 +189,8 @@ impl<'a> Work<'a> {
         Ok(batch.iter().map(answer).collect())
     }
 
+    /// Stores durably that attempts below this mark may have been acknowledged, so that the coordinator would refuse an
+    /// older copy. It fails if another agent has taken over the row.
     pub(super) async fn promise(&self, mark: Floor) -> Result<(), Error> {
         let own = self.progress.stored().incarnation;
         let raise = async |connection: &mut Connection| self.tables.promise(connection, own, mark).await;
@@ -210,7 +220,8 @@ impl<'a> Work<'a> {
         Ok(Finished::Gone(marks.map(|marks| Answer::Proofs { found, marks })))
     }
 
-    /// Stores the step's mark, and deletes the proofs below it that are no longer evidence (A10).
+    /// Stores the step's low-water mark, and then deletes those of these proofs that no other database needs any more
+    /// (A10). The answer lists the others, and its marks mean nothing.
     pub(super) async fn delete_proofs(
         &self,
         step: Step,
@@ -224,8 +235,9 @@ impl<'a> Work<'a> {
         Ok(Answer::Proofs { found, marks })
     }
 
-    /// Deletes the proofs that the coordinator lets go, and returns those that are kept. `proven_below` is as for
-    /// [`Release::split`].
+    /// Deletes the proofs that the coordinator lets go, and returns those that are kept. One whose commit the
+    /// coordinator does not know goes only once the stored mark has reached `proven_below`. Nothing is deleted in a
+    /// database that has gone back.
     async fn release(
         &self,
         branches: &[BranchId],
@@ -233,6 +245,7 @@ impl<'a> Work<'a> {
         is_thorough: bool,
     ) -> Result<Vec<BranchId>, Error> {
         let (stored, mut kept, mut unfinished) = (self.progress.stored(), Vec::new(), None);
+        // A coordinator before 0.1.5 cannot answer for single proofs.
         if !self.progress.rules().has_partners() {
             unfinished = Some(self.coordinator.unfinished().await?);
         }
@@ -264,6 +277,7 @@ impl<'a> Work<'a> {
         Ok(kept)
     }
 
+    /// Carries out a sweep. Afterwards it tries to delete the proofs that earlier sessions have left.
     pub(super) async fn scan(&self, sweep: Sweep) -> Result<Scan, Error> {
         let leftovers = self.progress.rules().leftovers(sweep.now);
         let scan = async |connection: &mut Connection| {
@@ -307,6 +321,8 @@ impl<'a> Work<'a> {
         Ok(scan)
     }
 
+    /// Marks the earlier logs as closed whose losses the coordinator says are all settled, so that none is listed
+    /// again.
     async fn close_other_logs(&self, connection: &mut Connection) -> Result<(), Error> {
         for (log, stored) in other_logs::report_again(connection, self.agent, self.tables).await? {
             let tables = Tables { log, ..self.tables };
@@ -316,12 +332,14 @@ impl<'a> Work<'a> {
         Ok(())
     }
 
+    /// Asks the coordinator what may be done with a branch. With `fence`, an undecided transaction is aborted first.
     pub(super) async fn judge(&self, branch: BranchId, fence: bool) -> Result<Answer, Error> {
         let (_turn, tag) = (self.calls.acquire().await, self.tables.tag);
         let verdict = self.coordinator.judge(&XaId { branch, tag }, fence).await?;
         Ok(Answer::Verdict(verdict))
     }
 
+    /// The branches that this attempt's COMMIT record names here. `None` if there is no such record, or it has no list.
     pub(super) async fn committed_branches(&self, xid: Xid) -> Result<Option<Vec<BranchId>>, Error> {
         let _turn = self.calls.acquire().await;
         self.coordinator.committed_branches(xid).await

@@ -14,7 +14,7 @@ use crate::prepared::Prepared;
 /// What makes a restored database part of a new site.
 #[derive(Clone, Copy, Debug)]
 pub struct Adoption {
-    /// The backup's stamp, which the database must have.
+    /// The random number that the backup wrote into the database, which this one must have.
     pub stamp: i64,
     /// A random number, from which its new identity follows.
     pub seed: u128,

@@ -189,7 +189,7 @@ impl Reader {
         checked.map_err(|error| self.failed(error))
     }
 
-    /// Lists the ids of the barriers of the services that keep their actions here.
+    /// Lists the ids of the *barriers* here, the tables with which services keep a saga's step from running twice.
     pub async fn barriers(&mut self) -> Result<Vec<String>, Error> {
         let mut barriers = Vec::new();
         for table in self.values([BARRIERS, NO_ROWS]).await? {
@@ -279,10 +279,12 @@ impl Reader {
         Ok(self.mysql_values(&[ask]).await? == ["1"])
     }
 
-    /// Whether the database was loaded from the dump with this stamp. The original has the stamp too.
+    /// Whether the database was loaded from the dump with this *stamp*, the random number that the backup wrote. The
+    /// original has the stamp too.
     ///
-    /// In PostgreSQL, one transaction has loaded all marks, whereas an agent writes the stamp in one of its own. In MySQL and
-    /// MariaDB, the dump's [`signature`] has run. If it has none, all tables must be younger than the backup.
+    /// In PostgreSQL, one transaction has loaded all the agent's rows, whereas an agent writes the stamp in one of its
+    /// own. In MySQL and MariaDB, the dump's [`signature`] has run. If it has none, all tables must be younger than the
+    /// backup.
     pub async fn is_copy(&mut self, stamp: i64, unsigned_at_ms: Option<u64>) -> Result<bool, Error> {
         let or_younger = unsigned_at_ms
             .map(|at| format!("OR UNIX_TIMESTAMP(MIN(create_time)) * 1000 > {at}"))

@@ -1,4 +1,7 @@
 //! Records a point to which a database can be recovered with its own tools, and finds whether it was (N10, N11).
+//!
+//! The point lasts while the coordinator pauses commits. It begins with the agent's *stamp*, a random number, and its
+//! end erases that.
 
 use std::time::Duration;
 
@@ -55,6 +58,7 @@ pub enum Recovered {
 pub struct Marker {
     name: String,
     connection: Connection,
+    /// Whether the login may create a restore point in PostgreSQL.
     may_name: bool,
     /// What keeps it from recording one of the targets.
     pub warning: Option<Problem>,

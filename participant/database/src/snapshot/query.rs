@@ -58,9 +58,7 @@ impl Rows {
                 MAX_RESULT_BYTES >> 20
             )
         };
-        (self.bytes <= MAX_RESULT_BYTES)
-            .then_some(())
-            .ok_or_else(|| Error::Statement(too_large()))
+        (self.bytes <= MAX_RESULT_BYTES).ok_or_else(|| Error::Statement(too_large()))
     }
 }
 

@@ -57,7 +57,8 @@ impl Reader {
         Error::Database(self.name.clone(), error)
     }
 
-    /// Begins a snapshot, and finds the stamp in it. Call it in [`Holder::during_hold`](super::Holder::during_hold).
+    /// Begins a snapshot, and fails unless that has the *stamp*, the random number that the agent has just written.
+    /// Call it in [`Holder::during_hold`](super::Holder::during_hold).
     pub async fn begin(&mut self, stamp: i64) -> Result<(), Error> {
         let (connection, prefix) = (&self.connection, self.connection.prefix());
         let begin = match connection {
@@ -144,6 +145,7 @@ impl Reader {
     }
 }
 
+/// Whether any agent's row has this stamp.
 pub(super) async fn has_stamp(connection: &mut Connection, stamp: i64) -> Result<bool, crate::Error> {
     let find = format!("SELECT 1 FROM {}mark WHERE bits = {stamp}", connection.prefix());
     Ok(!connection.rows(&find).await?.is_empty())

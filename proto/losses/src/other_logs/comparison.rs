@@ -1,8 +1,9 @@
 //! Decides whether one database may lack commits of a lost log, by what another one remembers (A23).
 //!
-//! The other one has either the proof of each commit, or has stored that it shared the commit with this one. A proof
-//! does not name its databases, and an agent may just have been slow to store its mark. So the result is only a doubt:
-//! one entry for a time range ([`Kind::Behind`]), and one for each commit that can be named ([`Kind::Suspected`]).
+//! The other one has either the *proof* row of each commit, or has deleted it and stored this one as a *partner* of the
+//! commit. A proof does not name its databases, and an agent may just have been slow to store its low-water *mark*,
+//! below which its database has every commit. So the result is only a doubt: one entry for a time *range*
+//! ([`Kind::Behind`]), and one for each commit that can be named ([`Kind::Suspected`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
