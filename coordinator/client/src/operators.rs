@@ -179,10 +179,7 @@ impl Operators {
         request: &OperateRequest,
         timeout: Duration,
     ) -> Result<OperateResponse, Error> {
-        let call = |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move { operators(channel).operate(request).await }
-        };
+        let call = async |to, until| operators(to).operate(bounded(request.clone(), until)).await;
         Ok(self.link.order(timeout, call).await?.into_inner())
     }
 

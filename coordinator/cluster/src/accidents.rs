@@ -157,9 +157,7 @@ impl Member {
         tracing::info!("writing the log again from this coordinator's replica");
         let end = each_batch(&self.replica, beginning, |cursors, batch| {
             let state = self.wait(self.log.append_copy(REWRITING, cursors, batch.into()))?;
-            (state.head == Some(cursors[1]))
-                .then_some(())
-                .ok_or_else(interrupted)
+            (state.head == Some(cursors[1])).ok_or_else(interrupted)
         })?;
         let released = Owner {
             released_to: Some(self.address.clone()),

@@ -33,10 +33,8 @@ pub(crate) async fn run(member: Weak<Member>) {
 }
 
 async fn announce(member: &Member, has_tested: &mut bool) -> Result<(), Error> {
-    let (may_be_idle, pulse) = (
-        lock(&member.view).is_idle(),
-        Pulse::of(lock(&member.presence).process),
-    );
+    let may_be_idle = lock(&member.view).is_idle();
+    let pulse = Pulse::of(lock(&member.presence).process);
     let is_idle = may_be_idle && pulse.beat(member.log.etcd(), PULSE_TIMEOUT).await;
     let certificate = member.credentials.certificate();
     let is_testing = (lock(&member.presence).databases.as_ref())

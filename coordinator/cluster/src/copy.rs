@@ -343,10 +343,8 @@ fn is_closed_for(state: &State, directory: &Path) -> bool {
 
 /// The directory's durable claim. It is never replaced, because a killed command's request may still reach the store.
 fn claim(directory: &Path) -> Result<String, Error> {
-    let (path, new) = (
-        directory.join(CLAIM_FILE),
-        format!("(copy {:016x})", crate::random()?),
-    );
+    let path = directory.join(CLAIM_FILE);
+    let new = format!("(copy {:016x})", crate::random()?);
     let store = || {
         if read_claim(directory).is_none() {
             std::fs::write(&path, new)?;

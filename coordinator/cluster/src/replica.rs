@@ -21,7 +21,7 @@ use crate::{Error, lock};
 /// The text is stored, and is the same for PostgreSQL.
 pub const REPLICA_ROLE: &str = "coordinator on etcd";
 
-/// Whether a directory's role cursors it as a replica, active or retired.
+/// Whether a directory's role marks it as a replica, active or retired.
 #[must_use]
 pub fn is_replica(directory: &Path) -> bool {
     matches!(covenant_journal::owner(directory), Ok(Some(role)) if role == REPLICA_ROLE)
@@ -239,11 +239,8 @@ impl Replica {
             self.position().map(|position| (*cleared, position))
         };
         let replaced = || Error::NoPeer("it is copying a replica itself".to_owned());
-        let mut send = |piece| {
-            send(piece)
-                .then_some(())
-                .ok_or_else(|| Error::NoPeer("the receiver has disconnected".to_owned()))
-        };
+        let mut send =
+            |piece| send(piece).ok_or_else(|| Error::NoPeer("the receiver has disconnected".to_owned()));
         let (cleared, began) = now().ok_or_else(replaced)?;
         // The log's id comes first, so that the receiver can check it before clearing its own replica.
         let first = ImageChanges {

@@ -89,11 +89,9 @@ async fn tidy(leadership: Weak<Tenure>) -> Option<()> {
             tokio::time::sleep(TIDY_PERIOD).await;
         }
         let leadership = leadership.upgrade().filter(|leadership| leadership.lasts())?;
-        let (member, log, settings) = (
-            &leadership.member,
-            &leadership.member.log,
-            &leadership.member.settings,
-        );
+        let member = &leadership.member;
+        let log = &leadership.member.log;
+        let settings = &leadership.member.settings;
         let (state, needless, gone) = {
             let view = lock(&member.view);
             let gone = view.members.values().find(|seen| seen.silence() > FORGET_AFTER);

@@ -263,7 +263,7 @@ impl Agents {
         }
         let what = "too many commands are waiting for this database's agent";
         let full = || refusal::exhausted("MAX_COMMANDS", MAX_COMMANDS, what);
-        (waiting < MAX_COMMANDS).then_some(()).ok_or_else(full)
+        (waiting < MAX_COMMANDS).ok_or_else(full)
     }
 
     /// Sends a command to the agent, and returns where its error will arrive; an empty one means success.

@@ -91,10 +91,8 @@ impl<'a> Roster<'a> {
                 (Some(open), Some(_)) => return Ok((name.clone(), open.clone())),
                 _ => "it is no database, or its agent is starting or is older than 0.1.4",
             };
-            let (why, code) = (
-                format!("{name} cannot be part of a snapshot now: {why}"),
-                "DATABASE_UNAVAILABLE",
-            );
+            let why = format!("{name} cannot be part of a snapshot now: {why}");
+            let code = "DATABASE_UNAVAILABLE";
             Err(refusal::with_values(
                 Code::Unavailable,
                 code,

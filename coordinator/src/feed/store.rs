@@ -22,7 +22,7 @@ use crate::{config, refusal};
 /// How much longer than configured an event is kept during a grace period.
 pub(crate) const MAX_GRACE: Duration = Duration::from_secs(600);
 
-const MARK_BYTES: usize = 16;
+const HEADER_BYTES: usize = 16;
 const MAX_PAGE_EVENTS: usize = 1_024;
 const MAX_PAGE_BYTES: usize = 256 * 1024;
 
@@ -118,7 +118,7 @@ impl Store {
 
     fn push(&mut self, capacity: usize, write: impl FnOnce(&mut BytesMut)) {
         let item = &mut self.arena;
-        if item.capacity() < MARK_BYTES + capacity {
+        if item.capacity() < HEADER_BYTES + capacity {
             *item = BytesMut::with_capacity(MAX_PAGE_BYTES);
         }
         item.extend_from_slice(&self.next.time.to_le_bytes());
@@ -263,7 +263,7 @@ fn read(disk: &ArchiveReader, position: u64) -> Result<Vec<Bytes>, Status> {
 
 fn decode((item, position): (Bytes, u64)) -> Option<CommittedEvent> {
     let time = Some(timestamp(Header::of(&item)?.time));
-    let stored = CommittedEvent::decode(item.slice(MARK_BYTES..)).ok()?;
+    let stored = CommittedEvent::decode(item.slice(HEADER_BYTES..)).ok()?;
     stored.event.is_some().then_some(CommittedEvent {
         position,
         time,
@@ -308,7 +308,7 @@ mod tests {
         store.lose_up_to(100);
         store.expire(u64::MAX);
         assert_eq!(store.start(), 0);
-        store.retention.max_bytes = 10 * MARK_BYTES as u64;
+        store.retention.max_bytes = 10 * HEADER_BYTES as u64;
         store.give_grace(MAX_GRACE);
         store.expire(unix_millis());
         assert_eq!(store.start(), 85);

@@ -158,10 +158,8 @@ async fn run_incarnations(
         shared.map_err(|_| Error::TransportEnded)
     };
     loop {
-        let (grpc, metrics) = (
-            share(&listeners.grpc)?,
-            listeners.metrics.as_ref().map(share).transpose()?,
-        );
+        let grpc = share(&listeners.grpc)?;
+        let metrics = listeners.metrics.as_ref().map(share).transpose()?;
         let left = process.run_incarnation(Listeners { grpc, metrics }).await?;
         if *process.is_stopping.borrow() {
             drop(listeners);

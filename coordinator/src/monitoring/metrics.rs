@@ -196,10 +196,8 @@ fn transactions(report: &mut Report, driver: &Driver, needs: &Needs) {
     let help = "Problems that need an operator, as `covenant status` lists them.";
     let needs = needs.by_code.iter().map(|(code, count)| (*code, *count as f64));
     report.gauges("covenant_needs", help, "code", needs);
-    let (heuristics, quarantined) = (
-        driver.machine.durable_state().heuristics.len(),
-        needs::quarantined(driver),
-    );
+    let heuristics = driver.machine.durable_state().heuristics.len();
+    let quarantined = needs::quarantined(driver);
     let help = "Branches that were decided manually or lost, and are not yet forgotten.";
     report.gauge("covenant_heuristics", help, heuristics as f64);
     let help = "Aborts under presumed commit that a participant has not acknowledged yet.";

@@ -138,10 +138,8 @@ impl Log for JournalLog {
     }
 
     fn backlog(&self) -> Option<Backlog> {
-        let (waiting, bound) = (
-            self.journal.backlog_bytes() + self.waiting.encoded_bytes(),
-            MAX_BACKLOG_BYTES,
-        );
+        let waiting = self.journal.backlog_bytes() + self.waiting.encoded_bytes();
+        let bound = MAX_BACKLOG_BYTES;
         (waiting > bound).then_some(Backlog { waiting, bound })
     }
 

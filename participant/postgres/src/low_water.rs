@@ -80,11 +80,9 @@ pub(crate) async fn delete_below(
                 WHERE (covenant.floor.counter, covenant.floor.seq) < (excluded.counter, excluded.seq)";
     connection.batch_execute("BEGIN").await?;
     for (lineage, floor) in marks {
-        let (whose, counter, seq) = (
-            lineage.0.to_be_bytes(),
-            floor.counter.to_be_bytes(),
-            floor.seq.to_be_bytes(),
-        );
+        let whose = lineage.0.to_be_bytes();
+        let counter = floor.counter.to_be_bytes();
+        let seq = floor.seq.to_be_bytes();
         let below: [&(dyn tokio_postgres::types::ToSql + Sync); 3] = [&&whose[..], &&counter[..], &&seq[..]];
         let gone = query(connection, &committed, &below).await?;
         if let Some(position) = gone.iter().map(|row| row.get::<_, i64>(0)).max() {

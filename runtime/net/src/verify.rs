@@ -36,10 +36,8 @@ impl Authorities {
     /// Whether `passes` fails once the revoked intermediates in ca.crt, and those below them, are removed. The peer's
     /// chain does not show this, because it may omit them.
     fn needs_revoked(&self, revoked: &BTreeSet<String>, passes: impl Fn(&Self) -> bool) -> bool {
-        let (mut kept, mut gone) = (
-            Vec::from_iter(self.certificates.iter().zip(&self.roots)),
-            Vec::new(),
-        );
+        let mut kept = Vec::from_iter(self.certificates.iter().zip(&self.roots));
+        let mut gone = Vec::new();
         while let Some(at) = kept.iter().position(|(one, _)| {
             one.subject != one.issuer && (revoked.contains(&one.serial) || gone.contains(&&one.issuer))
         }) {

@@ -68,10 +68,8 @@ fn visible(command: &Command) -> impl Iterator<Item = &Command> {
 
 /// The heading, and a line for each command that it names.
 fn group(command: &Command, heading: &str, names: &str) -> String {
-    let (header, literal) = (
-        command.get_styles().get_header(),
-        command.get_styles().get_literal(),
-    );
+    let header = command.get_styles().get_header();
+    let literal = command.get_styles().get_literal();
     let width = visible(command)
         .map(|one| one.get_name().len())
         .max()

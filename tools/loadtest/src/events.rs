@@ -39,10 +39,8 @@ pub async fn measure_events(options: &Options) -> Result<(Object, Table), Failur
         options.load.with_event = with_event;
         let tally = callers::run(&servers, &options, Phase::Measure).await?;
         add(with_event.into(), tally.decided(), tally.seconds);
-        let (rate, kind) = (
-            tally.decided() as f64 / tally.seconds,
-            if with_event { "with" } else { "without" },
-        );
+        let rate = tally.decided() as f64 / tally.seconds;
+        let kind = if with_event { "with" } else { "without" };
         say(&format!(
             "round {turn} of {}: {rate:.0} transfers a second {kind} events",
             TURNS.len()

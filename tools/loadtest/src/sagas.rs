@@ -65,19 +65,15 @@ async fn rates(mut options: Options) -> Result<[f64; 2], Failure> {
         let tally = callers::run(&servers, &options, Phase::Measure).await?;
         let (sum, done) = (&mut sums[usize::from(in_sagas)], tally.outcomes.committed);
         *sum = (sum.0 + done, sum.1 + tally.seconds);
-        let (rate, kind) = (
-            done as f64 / tally.seconds,
-            if in_sagas { "steps" } else { "transfers" },
-        );
+        let rate = done as f64 / tally.seconds;
+        let kind = if in_sagas { "steps" } else { "transfers" };
         say(&format!(
             "round {turn} of {}: {rate:.0} {kind} a second",
             TURNS.len()
         ));
     }
-    let (counted, moved) = (
-        sums[0].0 + sums[1].0,
-        servers.money().await?[1].customers - before,
-    );
+    let counted = sums[0].0 + sums[1].0;
+    let moved = servers.money().await?[1].customers - before;
     if moved != counted.into() {
         return Err(miscounted(format!(
             "{counted} transfers and steps were reported as done, but the ledgers show {moved}"
@@ -97,10 +93,8 @@ async fn wait(options: &Options, count: u32) -> Result<[ProcessFigures; 2], Fail
     let (url, progress) = (&servers.all[0].url, Progress::default());
     accept_all(url).await?;
     let ledgers = servers.ledgers().iter().map(|one| one.name.clone()).collect();
-    let (sagas, workload) = (
-        Client::new(url)?.sagas(),
-        Workload::new(options.load.clone(), ledgers),
-    );
+    let sagas = Client::new(url)?.sagas();
+    let workload = Workload::new(options.load.clone(), ledgers);
     say(&format!("starting {count} sagas that wait for a completion"));
     let start = async |number: u32| {
         let mut request = workload.saga("waiting", number.into());

@@ -177,10 +177,8 @@ fn run(command: &mut Command) -> Result<(), Error> {
     if ran.status.success() {
         return Ok(());
     }
-    let (program, said) = (
-        command.get_program().display(),
-        String::from_utf8_lossy(&ran.stderr),
-    );
+    let program = command.get_program().display();
+    let said = String::from_utf8_lossy(&ran.stderr);
     Err(Error::Server(format!(
         "{program} ended with {}:\n{said}",
         ran.status

@@ -103,13 +103,11 @@ impl Corrections {
     }
 
     pub(crate) async fn read(ledgers: &[Ledger], since: Option<UnixMillis>) -> Result<Self, Error> {
-        let (mut found, progress) = (
-            Self {
-                since,
-                ..Self::default()
-            },
-            Progress::default(),
-        );
+        let mut found = Self {
+            since,
+            ..Self::default()
+        };
+        let progress = Progress::default();
         let since = since.map(|since| since.saturating_sub(CLOCKS_MS));
         for ledger in ledgers.iter().filter(|_| since.is_some()) {
             let mut token = String::new();

@@ -337,13 +337,11 @@ async fn why_left(
     }
     // A saga that completed may leave a reservation on purpose, and is forgotten after its retention. So the saga
     // counts as lost only if the decision of its step is.
-    let (mut done, attempt) = (
-        Done::default(),
-        Attempt {
-            xid: Some(Default::default()),
-            transaction_id: id.clone(),
-        },
-    );
+    let mut done = Done::default();
+    let attempt = Attempt {
+        xid: Some(Default::default()),
+        transaction_id: id.clone(),
+    };
     done.look_up(std::slice::from_ref(ledger), 0, &[attempt]).await?;
     let is_lost = |effect: &Effect| match judge::effect(effect, &ledger.name, home, &open.maker) {
         Verdict::Lost => true,

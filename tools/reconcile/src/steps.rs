@@ -103,10 +103,8 @@ pub(crate) async fn defined_legs(
     };
     let known = Known::get(client, step.saga).await?;
     Ok(known.and_then(|known| {
-        let (defined, status) = (
-            known.definition.steps.get(step.index)?,
-            known.saga.steps.get(step.index)?,
-        );
+        let defined = known.definition.steps.get(step.index)?;
+        let status = known.saga.steps.get(step.index)?;
         let (work, run) = if step.is_undo {
             (&defined.undo, &status.undo)
         } else {

@@ -43,7 +43,7 @@ pub struct Backup<'a> {
 }
 
 impl Backup<'_> {
-    /// Creates the directory `to`, and shows its manifest. After a failure, there is no such directory.
+    /// Creates the directory `to`, and shows its manifest. The directory gets that name only when the backup is whole.
     pub async fn run(&self, to: &Path, output: Output) -> Result<Exit, Failure> {
         let folder = folder_of_new(to)?;
         let failed = |error: io::Error| unwritable(to, &error.kind().into());

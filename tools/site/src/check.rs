@@ -127,10 +127,8 @@ impl<'a> Target<'a> {
         };
         reader.close().await;
         say(&format!("comparing {name} with its dump"));
-        let (code, dumper) = (
-            "RESTORE_TARGET",
-            Program::find(Job::Dump, product, &self.server.version)?,
-        );
+        let code = "RESTORE_TARGET";
+        let dumper = Program::find(Job::Dump, product, &self.server.version)?;
         let running = dumper.start(Label { code, name }, self.database, &options)?;
         let mut copy = if product == Product::Postgres {
             let program = Program::find(Job::Load, product, &dumped.program)?;

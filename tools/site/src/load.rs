@@ -31,10 +31,8 @@ pub(crate) struct Ended {
 impl Ended {
     /// The failure of a client that has not reached the dump's end. Without a known cause, it shows the last messages.
     pub(crate) fn failure(self, cause: Option<String>) -> Failure {
-        let (status, why) = (
-            self.status,
-            cause.unwrap_or_else(|| Vec::from(self.last_messages).join(" ")),
-        );
+        let status = self.status;
+        let why = cause.unwrap_or_else(|| Vec::from(self.last_messages).join(" "));
         (self.running).failed(format!("did not load the whole dump ({status}): {why}"))
     }
 }

@@ -25,9 +25,10 @@ impl Operators {
 
     /// Like [`Operators::databases`], for a caller that must tell an empty list from one that it could not read.
     pub async fn list_databases(&self, timeout: Duration) -> Result<Vec<Database>, Error> {
-        let call = |channel, until| {
-            let request = bounded(ListDatabasesRequest {}, until);
-            async move { service(channel).list_databases(request).await }
+        let call = async |to, until| {
+            service(to)
+                .list_databases(bounded(ListDatabasesRequest {}, until))
+                .await
         };
         Ok(self.link.ask(timeout, call).await?.into_inner().databases)
     }
@@ -38,9 +39,10 @@ impl Operators {
         request: &ListDatabaseBranchesRequest,
         timeout: Duration,
     ) -> Result<ListDatabaseBranchesResponse, Error> {
-        let call = |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move { service(channel).list_database_branches(request).await }
+        let call = async |to, until| {
+            service(to)
+                .list_database_branches(bounded(request.clone(), until))
+                .await
         };
         Ok(self.link.ask(timeout, call).await?.into_inner())
     }
@@ -79,9 +81,10 @@ impl Operators {
         request: &ResolveDatabaseBranchRequest,
         timeout: Duration,
     ) -> Result<ResolveDatabaseBranchResponse, Error> {
-        let call = |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move { service(channel).resolve_database_branch(request).await }
+        let call = async |to, until| {
+            service(to)
+                .resolve_database_branch(bounded(request.clone(), until))
+                .await
         };
         Ok(self.link.order(timeout, call).await?.into_inner())
     }

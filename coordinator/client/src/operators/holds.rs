@@ -20,9 +20,10 @@ impl Operators {
         request: &HoldCommitsRequest,
         timeout: Duration,
     ) -> Result<HoldCommitsResponse, Error> {
-        let call = |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move { SnapshotServiceClient::new(channel).hold_commits(request).await }
+        let call = async |to, until| {
+            SnapshotServiceClient::new(to)
+                .hold_commits(bounded(request.clone(), until))
+                .await
         };
         Ok(self.link.ask(timeout, call).await?.into_inner())
     }

@@ -15,9 +15,10 @@ impl Operators {
     /// [`Operators::databases`].
     pub async fn keys(&self, transaction_ids: Vec<String>, timeout: Duration) -> Result<Vec<UsedKey>, Error> {
         let request = GetKeysRequest { transaction_ids };
-        let call = |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move { KeyServiceClient::new(channel).get_keys(request).await }
+        let call = async |to, until| {
+            KeyServiceClient::new(to)
+                .get_keys(bounded(request.clone(), until))
+                .await
         };
         or_none(
             self.link
@@ -29,9 +30,10 @@ impl Operators {
 
     /// What the coordinator and the databases know about a key. A database may take 10 s.
     pub async fn find_key(&self, key: &str, timeout: Duration) -> Result<FindKeyResponse, Error> {
-        let call = |channel, until| {
-            let request = bounded(FindKeyRequest { key: key.to_owned() }, until);
-            async move { KeyServiceClient::new(channel).find_key(request).await }
+        let call = async |to, until| {
+            KeyServiceClient::new(to)
+                .find_key(bounded(FindKeyRequest { key: key.to_owned() }, until))
+                .await
         };
         Ok(self.link.ask(timeout, call).await?.into_inner())
     }

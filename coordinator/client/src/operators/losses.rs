@@ -26,10 +26,7 @@ impl Operators {
         };
         let mut all = Vec::new();
         loop {
-            let call = |channel, until| {
-                let request = bounded(request.clone(), until);
-                async move { service(channel).list_losses(request).await }
-            };
+            let call = async |to, until| service(to).list_losses(bounded(request.clone(), until)).await;
             let page = or_none(
                 self.link
                     .ask(timeout, call)
@@ -53,10 +50,7 @@ impl Operators {
         request: &SettleLossesRequest,
         timeout: Duration,
     ) -> Result<Vec<String>, Error> {
-        let call = |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move { service(channel).settle_losses(request).await }
-        };
+        let call = async |to, until| service(to).settle_losses(bounded(request.clone(), until)).await;
         Ok(self.link.order(timeout, call).await?.into_inner().settled)
     }
 

@@ -256,10 +256,8 @@ impl Log {
         folded: [Option<Folded>; 2],
         fold: Option<Fold>,
     ) -> Result<State, Error> {
-        let (from, to) = (
-            Start::at(offsets.start, folded[0]),
-            Start::at(offsets.end, folded[1]),
-        );
+        let from = Start::at(offsets.start, folded[0]);
+        let to = Start::at(offsets.end, folded[1]);
         let request = Request {
             trim: Some(offsets),
             fold,

@@ -157,10 +157,8 @@ impl Driver {
             shown.since = shown.since.or(since).or(Some(timestamp(unix_millis())));
             branches.push(shown);
         }
-        let (is_cut, at) = (
-            branches.len() >= MAX_REPORTED_BRANCHES,
-            (unix_millis(), self.clock.now()),
-        );
+        let is_cut = branches.len() >= MAX_REPORTED_BRANCHES;
+        let at = (unix_millis(), self.clock.now());
         let scan = Scan {
             is_cut,
             branches,

@@ -79,10 +79,8 @@ impl EvidenceService for AdmissionApi {
             .filter(|all| all.len() <= MAX_RELEASED)
             .ok_or_else(wrong)?;
         let judge = move |driver: &mut Driver| {
-            let (mut proofs, mark) = (
-                Vec::new(),
-                request.low_water.map(ids::from_floor).unwrap_or_default(),
-            );
+            let mut proofs = Vec::new();
+            let mark = request.low_water.map(ids::from_floor).unwrap_or_default();
             for branch in branches {
                 let view = driver.retained(&branch.transaction_id)?;
                 proofs.push((branch, view));

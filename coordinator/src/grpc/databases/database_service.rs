@@ -31,10 +31,8 @@ pub(crate) struct DatabaseApi(pub(crate) Handle);
 #[tonic::async_trait]
 impl DatabaseService for DatabaseApi {
     async fn get_database(&self, request: Request<GetDatabaseRequest>) -> Rpc<GetDatabaseResponse> {
-        let (peer, name) = (
-            Peer::of(&request),
-            convert::name("database", &request.get_ref().database)?,
-        );
+        let peer = Peer::of(&request);
+        let name = convert::name("database", &request.get_ref().database)?;
         peer.require_database(name.as_str())?;
         let describe = move |driver: &mut Driver| {
             if driver.machine.is_resource(&name) {

@@ -40,7 +40,7 @@ pub(crate) struct LossApi(pub(crate) Handle);
 
 fn check_count(field: &str, count: usize, most: usize) -> Result<(), Status> {
     let wrong = || invalid(field, format!("there are {count}; give 1 to {most}"));
-    (1..=most).contains(&count).then_some(()).ok_or_else(wrong)
+    (1..=most).contains(&count).ok_or_else(wrong)
 }
 
 #[tonic::async_trait]

@@ -28,20 +28,15 @@ pub(super) fn check_ids<T>(field: &str, ids: &[T], least: usize) -> Result<(), S
             format!("there are {}; give {least} to {MAX_IDS}", ids.len()),
         )
     };
-    (least..=MAX_IDS)
-        .contains(&ids.len())
-        .then_some(())
-        .ok_or_else(why)
+    (least..=MAX_IDS).contains(&ids.len()).ok_or_else(why)
 }
 
 pub(super) fn operate(
     driver: &mut Driver,
     request: OperateFeedRequest,
 ) -> Result<OperateFeedResponse, Status> {
-    let (by, name) = (
-        admin::operator(&request.actor, &request.reason)?,
-        &request.consumer,
-    );
+    let by = admin::operator(&request.actor, &request.reason)?;
+    let name = &request.consumer;
     convert::name("consumer", name)?;
     let command = request.order.ok_or_else(|| invalid("order", "it is required"))?;
     let unknown = || {
@@ -120,10 +115,8 @@ fn steps(store: &Store, consumer: &Consumer, command: &Order) -> Result<Vec<Step
         }
         Order::Delete(_) => (Change::Deleted(true), "deleted".to_owned()),
         Order::Reset(place) => {
-            let (from, to) = (
-                position()?,
-                subscription::position(store, *place)?.max(store.start()),
-            );
+            let from = position()?;
+            let to = subscription::position(store, *place)?.max(store.start());
             let what = if to > from { "skipped" } else { "delivered again" };
             (
                 Change::Position(to),

@@ -195,10 +195,8 @@ fn prepare(letter: &mut DeadLetter) -> Result<(), Status> {
     if letter.state() == DeadLetterState::Unspecified {
         return Err(invalid("put", format!("the dead letter {id} has no state")));
     }
-    let (bytes, most) = (
-        letter.event.as_ref().map_or(0, Message::encoded_len),
-        2 * MAX_EVENTS_BYTES,
-    );
+    let bytes = letter.event.as_ref().map_or(0, Message::encoded_len);
+    let most = 2 * MAX_EVENTS_BYTES;
     if bytes > most {
         return Err(invalid(
             "put",

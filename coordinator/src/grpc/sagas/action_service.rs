@@ -86,10 +86,8 @@ impl ActionService for SagaApi {
             operation,
             cancel,
         } = request.into_inner();
-        let (id, name) = (
-            convert::transaction_id(&key)?,
-            convert::name("participant", &participant)?,
-        );
+        let id = convert::transaction_id(&key)?;
+        let name = convert::name("participant", &participant)?;
         if Key::parse(&key).is_some() {
             return Err(invalid(
                 "transaction_id",

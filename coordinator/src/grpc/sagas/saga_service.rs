@@ -73,10 +73,8 @@ impl SagaService for SagaApi {
     type WatchSagasStream = BoxStream<'static, Result<WatchSagasResponse, Status>>;
 
     async fn start_saga(&self, request: Request<StartSagaRequest>) -> Rpc<StartSagaResponse> {
-        let (headers, peer) = (
-            convert::trace_context(request.metadata()),
-            covenant_net::Peer::of(&request),
-        );
+        let headers = convert::trace_context(request.metadata());
+        let peer = covenant_net::Peer::of(&request);
         let request = request.into_inner();
         let id = saga_id(&request.saga_id)?;
         let missing = || {
@@ -170,10 +168,8 @@ impl SagaService for SagaApi {
         request.get_mut().actor = admin::actor(&request, &request.get_ref().actor)?;
         let timeout = history_queries::timeout_for(request.metadata());
         let request = request.into_inner();
-        let (id, by) = (
-            saga_id(&request.saga_id)?,
-            admin::operator(&request.actor, &request.reason)?,
-        );
+        let id = saga_id(&request.saga_id)?;
+        let by = admin::operator(&request.actor, &request.reason)?;
         let mut command = command(&request)?;
         self.handle.call(|driver| check_log_is_whole(driver)).await?;
         let mut saga = self.get(id.clone()).await?;
@@ -309,9 +305,7 @@ pub(super) fn saga_id(text: &str) -> Result<SagaId, Status> {
 }
 
 pub(super) fn at_most(field: &str, bytes: usize, most: usize) -> Result<(), Status> {
-    (bytes <= most)
-        .then_some(())
-        .ok_or_else(|| invalid(field, format!("it has {bytes} bytes; give at most {most}")))
+    (bytes <= most).ok_or_else(|| invalid(field, format!("it has {bytes} bytes; give at most {most}")))
 }
 
 pub(super) fn refused(id: &str, why: &Refusal) -> Status {

@@ -112,10 +112,8 @@ impl Exchange {
             _ => "",
         };
         let why = format!("{} answered{to} {status}: {detail}", self.name);
-        let (header, is_secret) = (
-            |name: &str| header(&response, name),
-            |value: &str| secrets.are_in(value),
-        );
+        let header = |name: &str| header(&response, name);
+        let is_secret = |value: &str| secrets.are_in(value);
         let mut received =
             covenant_saga::Response::new(status.as_u16(), body.as_deref().ok().map(str::as_bytes));
         (received.header, received.is_secret) = (&header, &is_secret);

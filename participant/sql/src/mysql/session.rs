@@ -387,10 +387,8 @@ impl Session for MySqlSession {
             // A second try must not save the lowered timeouts as the session's own.
             let mut lower = Some(lower);
             let insert = |session: &mut Self| {
-                let (table, id) = (
-                    session.table("key"),
-                    session.if_matches(session.plan.transaction_id()),
-                );
+                let table = session.table("key");
+                let id = session.if_matches(session.plan.transaction_id());
                 let lower = lower.take().unwrap_or_default();
                 let sql = format!(
                     "{lower}INSERT INTO {table} (`key`, transaction_id) VALUES (X'{key}', {id}){RESTORE}; {limits}"

@@ -100,9 +100,7 @@ impl Handle {
         let mut slot = self.branch.session.lock().await;
         shared.change_in(scope, |state| {
             state.undone_conflict = None;
-            (state.children_ending == 0)
-                .then_some(())
-                .ok_or_else(|| still_open("a child"))
+            (state.children_ending == 0).ok_or_else(|| still_open("a child"))
         })?;
         if text.undoes.is_none() || slot.is_none() {
             shared.check(&self.branch)?;

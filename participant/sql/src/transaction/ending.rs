@@ -46,10 +46,8 @@ pub(super) fn abort(shared: &Arc<Shared>) -> Option<JoinHandle<()>> {
         return None;
     }
     (state.phase, state.test_key) = (Phase::RolledBack, None);
-    let (branches, lists) = (
-        take(&mut state.branches),
-        Work::lists_of(&state.levels.take_work()),
-    );
+    let branches = take(&mut state.branches);
+    let lists = Work::lists_of(&state.levels.take_work());
     drop(state);
     let shared = shared.clone();
     let roll_back = async move {
@@ -101,10 +99,8 @@ impl Ending {
         // The locks come first, so that no statement can fail after the check below.
         let branches = state.branches.clone();
         let slots: Result<Vec<_>, _> = branches.iter().map(|branch| branch.session.try_lock()).collect();
-        let (late, root) = (
-            shared.is_late().then(Error::deadline),
-            state.levels.root().scope.clone(),
-        );
+        let late = shared.is_late().then(Error::deadline);
+        let root = state.levels.root().scope.clone();
         let opening = slots.is_err().then(|| still_open("a statement"));
         if let Some(error) = shared
             .failure(state)

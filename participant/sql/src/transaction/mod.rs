@@ -219,10 +219,8 @@ impl Transaction {
             let _ = write!(digits, "{byte:02x}");
             digits
         });
-        let (handle, text) = (
-            Handle::open(shared, &self.scope, database).await?,
-            Text::default(),
-        );
+        let handle = Handle::open(shared, &self.scope, database).await?;
+        let text = Text::default();
         let mut turn = handle.turn(&text).await?;
         let result = handle.in_time(turn.any_session().claim(&digits, wait)).await;
         turn.end(&text, result).await.map_err(|error| match error {

@@ -124,10 +124,8 @@ impl Participant {
             let detail = format!("attempt {other} has already taken effect here");
             return self.vote_no(xid, NoReason::DUPLICATE_TRANSACTION, &detail);
         }
-        let (bound, max_branches) = (
-            self.limits.max_waiting_prepares,
-            self.limits.max_participant_branches,
-        );
+        let bound = self.limits.max_waiting_prepares;
+        let max_branches = self.limits.max_participant_branches;
         if self.branches.len() >= max_branches {
             let detail = format!("max_participant_branches is {max_branches}; try again later");
             return self.vote_no(xid, RESOURCE_EXHAUSTED, &detail);

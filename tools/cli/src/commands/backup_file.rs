@@ -24,14 +24,12 @@ pub(super) async fn copy_stopped(
     is_final: bool,
 ) -> Result<BackupFile, Failure> {
     let (data_dir, scratch, role) = (directory.to_owned(), Some(file.folder.to_owned()), None);
-    let (source, mut write) = (
-        DirectoryArgs {
-            data_dir,
-            scratch,
-            role,
-        },
-        file.writer()?,
-    );
+    let source = DirectoryArgs {
+        data_dir,
+        scratch,
+        role,
+    };
+    let mut write = file.writer()?;
     let copied = source.read(move |log| match (&log.opened, log.corruption()) {
         (Ok(opened), None) => {
             let backup = opened.journal.backup()?;

@@ -221,10 +221,8 @@ async fn change(args: ChangeArgs, verb: &str, to: State) -> Result<Exit, Failure
     } else if args.dry_run {
         say(&format!("{what}. Nothing was changed."));
     } else if args.yes || agrees(&what)? {
-        let (actor, now) = (
-            args.actor.unwrap_or_else(default_actor),
-            covenant_client::unix_now(),
-        );
+        let actor = args.actor.unwrap_or_else(default_actor);
+        let now = covenant_client::unix_now();
         let record = format!("{verb} by {actor} at {}: {}", time_text(now), args.reason);
         let seen = std::mem::take(&mut rows);
         for chunk in seen.chunks(CHANGES_PER_COMMIT) {

@@ -356,10 +356,8 @@ impl Settings {
 
     /// `name` is the variable without its prefix.
     fn read_variable(&mut self, name: &str, text: &str) -> Result<(), Failure> {
-        let (key, origin) = (
-            stored_name(&name.to_ascii_lowercase().replace("__", ".")),
-            format!("environment {PREFIX}{name}"),
-        );
+        let key = stored_name(&name.to_ascii_lowercase().replace("__", "."));
+        let origin = format!("environment {PREFIX}{name}");
         let keys = self.values()?.into_iter().map(|(key, _)| key);
         let keys = Vec::from_iter(keys.filter(|key| !Process::has(key)));
         if keys.contains(&key) {

@@ -158,11 +158,9 @@ async fn caller(covenant: &Covenant, name: String, seed: u64, until: Instant) ->
 }
 
 async fn check(databases: &[tokio_postgres::Client], committed: u64) -> Result<(), Failure> {
-    let (books, mut sum, mut keys) = (
-        "SELECT sum(balance)::bigint, (SELECT count(*) FROM covenant_agent.key) FROM accounts",
-        0,
-        0,
-    );
+    let books = "SELECT sum(balance)::bigint, (SELECT count(*) FROM covenant_agent.key) FROM accounts";
+    let mut sum = 0;
+    let mut keys = 0;
     for database in databases {
         let row = database.query_one(books, &[]).await.map_err(failed)?;
         (sum, keys) = (sum + row.get::<_, i64>(0), keys + row.get::<_, i64>(1));

@@ -250,7 +250,7 @@ fn one_row_each(rows: (u64, u64)) -> Result<(), Failure> {
             format!("the two UPDATEs changed {rows:?} rows, not one each"),
         )
     };
-    (rows == (1, 1)).then_some(()).ok_or_else(wrong)
+    (rows == (1, 1)).ok_or_else(wrong)
 }
 
 fn unusable(error: impl std::fmt::Debug) -> Failure {

@@ -244,10 +244,8 @@ async fn send(visit: &Visit, steps: &mut [Step], form: Option<&Fields>) {
     } else {
         COMMANDS_AT_ONCE
     };
-    let (mut open, mut silence) = (
-        Vec::from_iter(steps.iter_mut().filter(|step| step.answer.is_ok())),
-        None,
-    );
+    let mut open = Vec::from_iter(steps.iter_mut().filter(|step| step.answer.is_ok()));
+    let mut silence = None;
     // A participant that has just come back must not get all its retries at once.
     let is_paced = form.is_some() && ["retry", "resume"].contains(&visit.query.get("do"));
     let send = async |step: &Step, turn: u32| {

@@ -243,10 +243,8 @@ async fn ask_peers(visit: &Visit, link: &Link, rows: &mut [Row], wanted: Option<
 }
 
 async fn at_participant(visit: &Visit, wanted: Option<Action>) -> Result<Vec<Step>> {
-    let (name, xid) = (
-        visit.query.get("participant"),
-        visit.query.parse("xid", parse::xid)?,
-    );
+    let name = visit.query.get("participant");
+    let xid = visit.query.parse("xid", parse::xid)?;
     let link = checked_link(&visit.session, name).await?;
     let is_forget = wanted == Some(Action::Forget);
     let age = visit.query.parse("age", parse::duration)?.unwrap_or_default();
@@ -420,10 +418,8 @@ async fn correct(visit: &Visit) -> Result<Vec<Step>> {
     };
     let account = |flag| parse::transfer_path(&value(flag)?).map_err(invalid);
     let (from, to) = (account("from")?, account("to")?);
-    let (amount, currency) = (
-        parse::amount(&value("amount")?).map_err(invalid)?,
-        value("currency")?,
-    );
+    let amount = parse::amount(&value("amount")?).map_err(invalid)?;
+    let currency = value("currency")?;
     let transfer = Transaction {
         id: id.to_owned(),
         created: unix_now(),

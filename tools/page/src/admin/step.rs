@@ -194,10 +194,8 @@ impl Step {
         terms: Terms,
         shown: &[String],
     ) -> Result<Vec<String>> {
-        let (feed, is_reset) = (
-            session.client.feed(),
-            matches!(order, operate_feed_request::Order::Reset(_)),
-        );
+        let feed = session.client.feed();
+        let is_reset = matches!(order, operate_feed_request::Order::Reset(_));
         let mut request = v1::OperateFeedRequest {
             actor: terms.actor,
             reason: terms.reason,

@@ -50,10 +50,8 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
 
 pub(super) async fn one(visit: &Visit) -> Result<Page> {
     let name = visit.query.get("name");
-    let (one, status) = (
-        search::participant(&visit.session.client, name).await?,
-        visit.session.status().await?,
-    );
+    let one = search::participant(&visit.session.client, name).await?;
+    let status = visit.session.status().await?;
     let (tone, sentence) = match (one.joined, one.drained) {
         (false, _) => (
             "bad",

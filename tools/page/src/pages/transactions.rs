@@ -171,10 +171,8 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         .operators()
         .describe(id, READ_TIMEOUT)
         .await?;
-    let (one, shown) = (
-        seen.transaction.clone().unwrap_or_default(),
-        transaction::described(&seen, false).0,
-    );
+    let one = seen.transaction.clone().unwrap_or_default();
+    let shown = transaction::described(&seen, false).0;
     let key = keys::of(&visit.session.client, std::slice::from_ref(&one))
         .await?
         .pop()

@@ -156,10 +156,8 @@ fn trees(visit: &Visit, all: &Waits) -> Result<Section> {
 
 fn cycle(deadlock: &Deadlock) -> Block {
     let cards = deadlock.cycle.iter().enumerate().map(|(place, wait)| {
-        let (owner, marks) = (
-            wait.waiter.clone().unwrap_or_default(),
-            view::cycle_marks(deadlock, place),
-        );
+        let owner = wait.waiter.clone().unwrap_or_default();
+        let marks = view::cycle_marks(deadlock, place);
         let tone = marks.first().map_or("plain", |(_, tone)| tone);
         (tone, named(&owner, &marks).and(what("waited", wait, &owner)))
     });

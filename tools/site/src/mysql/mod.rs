@@ -116,11 +116,9 @@ pub(crate) fn read_for_comparison(target: &mut Target<'_>) -> Result<bool, Failu
 
 /// The outline of a new dump of the loaded database. What is wrong with that database goes into the target's list.
 pub(crate) async fn outline_of_copy(target: &mut Target<'_>, dump: Running) -> Result<Outline, Failure> {
-    let (mut copy, name, original) = (
-        new_script(target),
-        &target.dumped.name,
-        &target.dumped.server.database,
-    );
+    let mut copy = new_script(target);
+    let name = &target.dumped.name;
+    let original = &target.dumped.server.database;
     read_output(dump, |line| copy.read(line)).await?;
     if copy.reaches_original().is_some() {
         let why =

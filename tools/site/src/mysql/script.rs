@@ -249,10 +249,8 @@ impl Script {
             .into_iter()
             .find_map(|kind| Some((kind, after(rest, kind)?)))?;
         let (names, rest) = list(after(rest, "if not exists").unwrap_or(rest), '.');
-        let (mut object, needs) = (
-            Object::new(kind, names.last()?, statement),
-            &mut self.outline.needs,
-        );
+        let mut object = Object::new(kind, names.last()?, statement);
+        let needs = &mut self.outline.needs;
         match kind {
             // A stand-in selects from nothing.
             "view" => object.state = rest.contains(" from ").to_string(),

@@ -105,10 +105,8 @@ fn findings((subject, checked): (String, Checked)) -> Vec<Finding> {
 
 /// The ports are not tried, because a running coordinator has them.
 async fn addresses(Settings { config, process, .. }: &Settings) -> Checked {
-    let (metrics, page) = (
-        config.metrics_address().map_err(refused)?,
-        process.page.listen().map_err(refused)?,
-    );
+    let metrics = config.metrics_address().map_err(refused)?;
+    let page = process.page.listen().map_err(refused)?;
     let all = Vec::from_iter([Some(config.listen), metrics, page].into_iter().flatten());
     for (at, address) in all.iter().enumerate() {
         listen_on(SocketAddr::new(address.ip(), 0)).await.map_err(|why| {

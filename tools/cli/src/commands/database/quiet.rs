@@ -174,5 +174,5 @@ async fn follow(mut child: Child, mut text: Option<&str>, passed: &Notify) -> Re
     let copied = copy.await;
     let status = child.wait().await.map_err(|error| error.to_string())?;
     copied.map_err(|error| format!("its output cannot be written: {error}"))?;
-    status.success().then_some(()).ok_or_else(|| status.to_string())
+    status.success().ok_or_else(|| status.to_string())
 }

@@ -86,7 +86,7 @@ impl Monitored for LedgerMonitor {
                      disk space"
                 )
             };
-            report.check("disk_has_room", room.has_room().then_some(()).ok_or_else(full));
+            report.check("disk_has_room", room.has_room().ok_or_else(full));
             let is_gone = matches!(store, Store::Directory(ledger) if ledger.journal().is_gone());
             let gone = is_gone.then(|| covenant_journal::gone_text(room.path()));
             report.check("directory_in_place", gone.map_or(Ok(()), Err));

@@ -62,11 +62,9 @@ impl DirectoryArgs {
         let (role, stop) = (self.role()?, Stop::on_signal()?);
         let scratch = Scratch::new(self.scratch.as_deref(), &self.data_dir)?;
         let _stopped = Stopped::hold(&self.data_dir)?;
-        let (original, copy, opening) = (
-            self.data_dir.clone(),
-            scratch.path().to_path_buf(),
-            scratch.opening(),
-        );
+        let original = self.data_dir.clone();
+        let copy = scratch.path().to_path_buf();
+        let opening = scratch.opening();
         let running = tokio::task::spawn_blocking(move || {
             copy_stopped(&original, &copy)?;
             // etcd knows where the log of a replica ends.

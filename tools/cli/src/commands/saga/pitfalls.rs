@@ -50,14 +50,10 @@ pub(super) fn check(source: &str) -> Result<(), String> {
             Event::Alias(_) if level.is_map && level.key.is_none() => level.key = Some(Default::default()),
             Event::Alias(_) => level.key = None,
             Event::Scalar(text, style, ..) => {
-                let (is_key, end) = (
-                    level.is_map && level.key.is_none(),
-                    span.end.byte_offset().unwrap_or(0),
-                );
-                let (is_plain, rest) = (
-                    *style == ScalarStyle::Plain,
-                    source.get(end..).unwrap_or_default(),
-                );
+                let is_key = level.is_map && level.key.is_none();
+                let end = span.end.byte_offset().unwrap_or(0);
+                let is_plain = *style == ScalarStyle::Plain;
+                let rest = source.get(end..).unwrap_or_default();
                 let why = if is_plain && has_comment(text, level.is_flow) {
                     Some(COMMENT)
                 } else if is_plain && level.is_flow && text.ends_with('$') && rest.starts_with('{') {

@@ -53,11 +53,9 @@ enum Source {
 
 impl Source {
     fn of(args: &Args, id: &str, created: UnixMillis) -> Result<Self, Failure> {
-        let (saga_id, created, trace) = (
-            id.to_owned(),
-            Some(to_timestamp(created)),
-            args.traceparent.clone(),
-        );
+        let saga_id = id.to_owned();
+        let created = Some(to_timestamp(created));
+        let trace = args.traceparent.clone();
         if !args.stored {
             let read = file::read(&args.file, &args.set, id)?;
             let request = StartSagaRequest {
@@ -195,10 +193,8 @@ pub(crate) struct CancelArgs {
 }
 
 pub(super) async fn cancel(CancelArgs { reason, args, .. }: CancelArgs) -> Result<Exit, Failure> {
-    let (sagas, look) = (
-        args.endpoint.client()?.sagas(),
-        command("get", &args.id, &args.endpoint),
-    );
+    let sagas = args.endpoint.client()?.sagas();
+    let look = command("get", &args.id, &args.endpoint);
     let saga = answered(
         &look,
         sagas.cancel(&args.id, &reason.unwrap_or_default(), COMMAND_TIMEOUT),

@@ -104,10 +104,8 @@ pub(super) async fn store(args: StoreArgs) -> Result<Exit, Failure> {
         actor: args.actor.unwrap_or_else(default_actor),
         reason: args.reason,
     };
-    let (sagas, look) = (
-        args.endpoint.client()?.sagas(),
-        format!("covenant saga definitions{}", args.endpoint.to_option()),
-    );
+    let sagas = args.endpoint.client()?.sagas();
+    let look = format!("covenant saga definitions{}", args.endpoint.to_option());
     let stored = answered(&look, sagas.store_definition(&request, COMMAND_TIMEOUT)).await?;
     if stored.known {
         say("this version was stored already");
