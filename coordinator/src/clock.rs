@@ -2,8 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+pub(crate) use covenant_proto::time::timestamp;
 use covenant_rules::{Millis, UnixMillis};
-use prost_types::Timestamp;
 use tokio::time::Instant;
 
 /// The time of the transaction machine: milliseconds since its recovery.
@@ -33,11 +33,4 @@ impl Clock {
 pub(crate) fn unix_millis() -> UnixMillis {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
-pub(crate) fn timestamp(millis: UnixMillis) -> Timestamp {
-    Timestamp {
-        seconds: i64::try_from(millis / 1_000).unwrap_or(i64::MAX),
-        nanos: i32::try_from(millis % 1_000).unwrap_or(0) * 1_000_000,
-    }
 }

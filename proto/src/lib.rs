@@ -12,6 +12,7 @@ pub mod events;
 pub mod frames;
 mod lists;
 pub mod sentences;
+pub mod time;
 
 /// All files with their imports as an encoded `google.protobuf.FileDescriptorSet`, for server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -97,19 +97,13 @@ pub fn unix_now() -> UnixMillis {
 /// Converts milliseconds to a protobuf timestamp.
 #[must_use]
 pub fn to_timestamp(millis: UnixMillis) -> Timestamp {
-    let nanos = i32::try_from(millis % 1_000).unwrap_or_default() * 1_000_000;
-    Timestamp {
-        seconds: i64::try_from(millis / 1_000).unwrap_or(i64::MAX),
-        nanos,
-    }
+    covenant_proto::time::timestamp(millis)
 }
 
 /// Converts a protobuf timestamp to whole milliseconds; `None` before 1970 or out of range.
 #[must_use]
 pub fn from_timestamp(timestamp: &Timestamp) -> Option<UnixMillis> {
-    let seconds = u64::try_from(timestamp.seconds).ok()?;
-    let millis = u64::try_from(timestamp.nanos).ok()? / 1_000_000;
-    seconds.checked_mul(1_000)?.checked_add(millis)
+    covenant_proto::time::millis(Some(*timestamp))
 }
 
 #[cfg(test)]

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use covenant_losses::MAX_DATABASES;
+pub(crate) use covenant_proto::time::millis;
 pub(crate) use covenant_proto::v1::DatabaseBranchState as State;
 use covenant_proto::v1::{AttendResponse, BranchCommand, BranchCommandResult, BranchResolution};
 pub(crate) use covenant_proto::v1::{Database, DatabaseBranch};
 use covenant_rules::{Name, UnixMillis};
-use prost_types::Timestamp;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Code, Status};
 
@@ -69,13 +69,6 @@ pub(crate) fn is_prepared(state: State) -> bool {
 
 pub(crate) fn word(state: State) -> &'static str {
     state.as_str_name().trim_start_matches("DATABASE_BRANCH_STATE_")
-}
-
-/// `None` for a time that is absent or before 1970.
-pub(crate) fn millis(time: Option<Timestamp>) -> Option<UnixMillis> {
-    let Timestamp { seconds, nanos } = time?;
-    let whole = u64::try_from(seconds).ok()?.checked_mul(1_000)?;
-    whole.checked_add(u64::try_from(nanos).ok()? / 1_000_000)
 }
 
 /// The loop's end of an Attend stream.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use covenant_codec::ids;
 use covenant_proto::log::v1::LossRecord;
+use covenant_proto::time::{millis, timestamp};
 use covenant_proto::v1::Loss;
 use covenant_rules::coordinator::Coordinator;
 use covenant_rules::{Floor, Lineage, Lsn, Name, UnixMillis};
@@ -17,7 +18,6 @@ use crate::commits::{Missing, last_acknowledged};
 use crate::kind::Kind;
 use crate::list::{Losses, MAX_LOSSES, place};
 use crate::machine::Report;
-use crate::time::{millis, timestamp};
 
 /// An agent's [`Report`], whose fields it repeats, and what the coordinator knows about that database.
 pub struct Inventory {

@@ -32,7 +32,6 @@ mod settlement;
 mod snapshots;
 #[cfg(test)]
 mod tests;
-mod time;
 
 pub use claims::{Claims, LostKey};
 pub use commits::{Missing, known_since, listed_operation, log_created, next_attempts};

@@ -9,12 +9,12 @@ use std::ops::{Bound, Range};
 
 use covenant_agent::{BranchId, Undecided, Verdict, xa};
 use covenant_proto::log::v1::LossRecord;
+use covenant_proto::time::{millis, timestamp};
 use covenant_proto::v1::Loss;
 use covenant_rules::coordinator::{Coordinator, View};
 use covenant_rules::{BranchState, Floor, Name, UnixMillis};
 
 use crate::kind::Kind;
-use crate::time::{millis, timestamp};
 
 /// The most losses that are kept, including settled ones. Every checkpoint writes them all again.
 pub(crate) const MAX_LOSSES: usize = 100_000;

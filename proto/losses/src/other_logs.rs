@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use covenant_agent::BranchId;
 use covenant_agent::progress::Partners;
 use covenant_proto::log::v1::LossRecord;
+use covenant_proto::time::timestamp;
 use covenant_proto::v1::Loss;
 use covenant_rules::coordinator::Coordinator;
 use covenant_rules::{Floor, Lineage, Name, TransactionId, UnixMillis};
@@ -19,7 +20,6 @@ use covenant_rules::{Floor, Lineage, Name, TransactionId, UnixMillis};
 use crate::commits::log_created;
 use crate::kind::Kind;
 use crate::list::Losses;
-use crate::time::timestamp;
 pub(crate) use comparison::Compared;
 use comparison::{Comparison, withdraw_doubts};
 

@@ -33,11 +33,8 @@ pub fn read(partners: &[v1::Partner]) -> Partners {
 #[must_use]
 pub fn write_release(release: &Release) -> v1::ReleaseProofsResponse {
     let places = |wanted| {
-        (0..)
-            .zip(&release.fates)
-            .filter(|(_, fate)| **fate == wanted)
-            .map(|(at, _)| at)
-            .collect()
+        let found = (0..).zip(&release.fates).filter(|(_, fate)| **fate == wanted);
+        found.map(|(at, _)| at).collect()
     };
     v1::ReleaseProofsResponse {
         released: places(Fate::Delete),

@@ -153,11 +153,8 @@ impl LossMachine {
         found.extend(hazards.map(|(xid, one)| (Some(xid), one)));
         let names = BTreeSet::from_iter(found.iter().filter_map(database));
         let keys = keys_of(&found);
-        if names
-            .iter()
-            .chain(keys.keys())
-            .any(|name| self.is_expected(facts, name))
-        {
+        let mut concerned = names.iter().chain(keys.keys());
+        if concerned.any(|name| self.is_expected(facts, name)) {
             return Ok(Step::Wait);
         }
         if let Some(name) = names

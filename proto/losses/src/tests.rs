@@ -2,11 +2,11 @@
 
 use std::ops::{Bound, Range};
 
+use covenant_proto::time::{millis, timestamp};
 use covenant_rules::{Floor, Lineage, Name};
 
 use super::*;
 use crate::list::MAX_LOSSES;
-use crate::time::{millis, timestamp};
 
 const OWN: Lineage = Lineage(1);
 

@@ -11,13 +11,13 @@ use covenant_agent::BranchId;
 use covenant_agent::progress::Partner;
 use covenant_agent::xa::Tag;
 use covenant_proto::log::v1::LossRecord;
+use covenant_proto::time::{millis, timestamp};
 use covenant_proto::v1::Loss;
 use covenant_rules::{Floor, Lineage, Name, UnixMillis};
 
 use super::{Log, OwnLog, Remains, Reporter, open, withdrawn};
 use crate::kind::{Comparisons, Kind};
 use crate::list::{Losses, MAX_LOSSES};
-use crate::time::{millis, timestamp};
 
 /// The most transactions that are listed for one database. Its time range covers the others.
 const MAX_NAMED: usize = 1_000;

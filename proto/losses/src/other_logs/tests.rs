@@ -4,9 +4,9 @@ use std::ops::Bound;
 
 use covenant_agent::progress::Partner;
 use covenant_agent::xa::Tag;
+use covenant_proto::time::millis;
 
 use super::*;
-use crate::time::millis;
 
 const LOG: Lineage = Lineage(7 << 64);
 
