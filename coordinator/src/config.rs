@@ -358,11 +358,8 @@ impl Config {
         let text = &self.metrics_listen;
         let address = (text != OFF).then(|| text.parse()).transpose();
         address.map_err(|_| {
-            invalid(
-                "metrics_listen",
-                text,
-                "an address such as 127.0.0.1:7401, or off",
-            )
+            let wanted = "an address such as 127.0.0.1:7401, or off";
+            invalid("metrics_listen", text, wanted)
         })
     }
 

@@ -56,11 +56,8 @@ impl AdminService {
                 "it is required; give the etag that was listed with the branch",
             ));
         }
-        let present = self
-            .branch(xid)
-            .await?
-            .map(|found| etag(&found))
-            .unwrap_or_default();
+        let found = self.branch(xid).await?;
+        let present = found.map(|found| etag(&found)).unwrap_or_default();
         let is_as_seen = seen == present || (validate_only && seen.is_empty());
         // An unknown branch passes here, because the state machine refuses it with a better message.
         if !is_as_seen && !present.is_empty() {
@@ -200,11 +197,8 @@ fn text(field: &str, text: &str, max: usize) -> Result<Arc<str>, Status> {
 }
 
 fn invalid(field: &str, why: &str) -> Status {
-    refusal(
-        Code::InvalidArgument,
-        "INVALID_ARGUMENT",
-        &format!("{field}: {why}"),
-    )
+    let why = format!("{field}: {why}");
+    refusal(Code::InvalidArgument, "INVALID_ARGUMENT", &why)
 }
 
 /// Every refusal has an ErrorInfo with a stable reason.

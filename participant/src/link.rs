@@ -115,11 +115,8 @@ impl Link {
             "a connection attempt follows a pause"
         );
         self.attempts += 1;
-        self.state = State::Connecting(Box::pin(session::connect(
-            self.endpoint.clone(),
-            self.dialer.clone(),
-            hello,
-        )));
+        let connect = session::connect(self.endpoint.clone(), self.dialer.clone(), hello);
+        self.state = State::Connecting(Box::pin(connect));
     }
 
     pub(crate) fn session(&mut self) -> Option<&mut Session> {

@@ -183,12 +183,8 @@ impl Session {
 /// Decodes a frame. It came on the same stream as the Welcome, so its low-water mark and position belong to the
 /// lineage that the Welcome named.
 pub(crate) fn event(frame: JoinResponse) -> Result<Event, Error> {
-    let messages = frame
-        .messages
-        .into_iter()
-        .map(frame::from_coordinator)
-        .collect::<Result<_, _>>()
-        .map_err(Error::Frame)?;
+    let decoded = frame.messages.into_iter().map(frame::from_coordinator);
+    let messages = decoded.collect::<Result<_, _>>().map_err(Error::Frame)?;
     let floor = frame.floor.map(covenant_codec::ids::from_floor);
     Ok(Event::Frame {
         messages,

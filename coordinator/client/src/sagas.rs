@@ -52,13 +52,8 @@ impl Client {
                 .execute_one_phase(bounded(request.clone(), until))
                 .await
         };
-        let mut answer = self
-            .link()
-            .order(timeout, call)
-            .await?
-            .into_inner()
-            .answer
-            .unwrap_or_default();
+        let response = self.link().order(timeout, call).await?;
+        let mut answer = response.into_inner().answer.unwrap_or_default();
         // NOT_DONE and IMPOSSIBLE describe only the last send; an earlier one may have run.
         if sends.into_inner() > 1
             && matches!(
@@ -76,13 +71,8 @@ impl Sagas {
     /// Starts a saga, or returns its state if its id is known.
     pub async fn start(&self, request: &StartSagaRequest, timeout: Duration) -> Result<Saga, Error> {
         let call = async |to, until| stub(to).start_saga(bounded(request.clone(), until)).await;
-        Ok(self
-            .link
-            .order(timeout, call)
-            .await?
-            .into_inner()
-            .saga
-            .unwrap_or_default())
+        let answer = self.link.order(timeout, call).await?.into_inner();
+        Ok(answer.saga.unwrap_or_default())
     }
 
     /// Like [`Sagas::start`], with a definition that the coordinator stores.
@@ -179,13 +169,8 @@ impl Sagas {
             reason: reason.into(),
         };
         let call = async |to, until| stub(to).cancel_saga(bounded(request.clone(), until)).await;
-        Ok(self
-            .link
-            .order(timeout, call)
-            .await?
-            .into_inner()
-            .saga
-            .unwrap_or_default())
+        let answer = self.link.order(timeout, call).await?.into_inner();
+        Ok(answer.saga.unwrap_or_default())
     }
 
     /// Runs an admin command. Its etag keeps it from being carried out twice.

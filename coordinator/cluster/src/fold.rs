@@ -28,12 +28,8 @@ pub(crate) fn first_batches(
         if changes.previous_digest != cursor.digest {
             break;
         }
-        keys.extend(
-            changes
-                .changes
-                .into_iter()
-                .map(|change| (change.space, change.key)),
-        );
+        let changed = changes.changes.into_iter();
+        keys.extend(changed.map(|change| (change.space, change.key)));
         cursor = cursor.after(batch);
     }
     if cursor.offset == state.start && cursor.offset < needless {
@@ -98,11 +94,8 @@ pub(crate) fn load(
             }
         };
         let changes = Vec::from_iter(rows.iter().map(change));
-        bytes += changes
-            .iter()
-            .flat_map(|one| &one.value)
-            .map(|value| value.len() as u64)
-            .sum::<u64>();
+        let values = changes.iter().flat_map(|one| &one.value);
+        bytes += values.map(|value| value.len() as u64).sum::<u64>();
         replica.write(&ImageChanges {
             changes,
             format,

@@ -122,11 +122,8 @@ impl Settings {
                 .ok()
                 .filter(|_| !parsed.host().is_empty())
         };
-        let members = hosts
-            .split(',')
-            .map(str::trim)
-            .map(member)
-            .collect::<Option<_>>()?;
+        let members = hosts.split(',').map(str::trim);
+        let members = members.map(member).collect::<Option<_>>()?;
         let is_plain = prefix
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte));

@@ -73,11 +73,8 @@ async fn look_at_postgres(member: &Member, postgres: &Postgres, has_warned: &mut
     lock(&member.space).bytes = bytes;
     report(member, problems, false);
     if !*has_warned {
-        postgres
-            .warnings()
-            .await?
-            .iter()
-            .for_each(|why| tracing::warn!("{why}"));
+        let warnings = postgres.warnings().await?;
+        warnings.iter().for_each(|why| tracing::warn!("{why}"));
         *has_warned = true;
     }
     Ok(())

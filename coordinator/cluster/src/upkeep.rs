@@ -125,12 +125,8 @@ async fn tidy(leadership: Weak<Tenure>) -> Option<()> {
                     .iter()
                     .any(|text| error.to_string().contains(text))
             };
-            if let Some(error) = etcd
-                .compact(revision)
-                .await
-                .err()
-                .filter(|error| !is_known(error))
-            {
+            let failure = etcd.compact(revision).await.err();
+            if let Some(error) = failure.filter(|error| !is_known(error)) {
                 tracing::warn!("etcd's history was not compacted: {error}");
             }
         }
@@ -162,18 +158,11 @@ async fn trim(leadership: &Arc<Tenure>, start: u64, needless: u64) -> Option<u64
 
 /// H7: the offset below which the store need not keep batches.
 fn needless_below(view: &View, settings: &Settings) -> u64 {
-    let mut durable: Vec<u64> = view
-        .members
-        .values()
-        .filter(|seen| seen.is_live())
-        .map(|seen| view.durable(seen))
-        .collect();
+    let live = view.members.values().filter(|seen| seen.is_live());
+    let mut durable: Vec<u64> = live.map(|seen| view.durable(seen)).collect();
     durable.sort_unstable();
-    let has_copies = durable
-        .iter()
-        .nth_back(settings.copies.saturating_sub(1))
-        .copied()
-        .unwrap_or(0);
+    let last_needed = settings.copies.saturating_sub(1);
+    let has_copies = durable.iter().nth_back(last_needed).copied().unwrap_or(0);
     let back = |times: u64| view.state.end().saturating_sub(times * settings.keep_bytes);
     let slowest = durable.first().copied().unwrap_or(0);
     if settings.is_postgres() {

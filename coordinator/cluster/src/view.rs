@@ -155,11 +155,8 @@ impl View {
             let lease = Duration::from_millis(owner.lease_ms);
             owner.released_to.is_none() && self.owner_heard().is_none_or(|heard| heard.elapsed() < lease)
         };
-        self.state
-            .owner
-            .as_ref()
-            .filter(holds)
-            .filter(|owner| self.state.place.is_none() || self.state.is_owned_by(owner))
+        let holder = self.state.owner.as_ref().filter(holds);
+        holder.filter(|owner| self.state.place.is_none() || self.state.is_owned_by(owner))
     }
 
     /// The live members, except the one at this address.

@@ -81,11 +81,8 @@ impl Witness {
     pub(crate) fn vouches(&self, state: &State, last: &Owner) -> bool {
         let was_owner = self.was_last_owner(last) && last.released_to.is_none();
         let is_same = |(followed, recorded): (&Place, &Place)| followed.change_since(recorded).is_none();
-        let has_followed = self
-            .followed
-            .as_ref()
-            .zip(last.place.as_ref())
-            .is_some_and(is_same);
+        let both = self.followed.as_ref().zip(last.place.as_ref());
+        let has_followed = both.is_some_and(is_same);
         let is_synchronous = has_followed && state.is_synchronous && last.term >= self.term;
         state.change() == Some(Change::Timeline) && (was_owner || is_synchronous)
     }

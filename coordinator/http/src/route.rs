@@ -87,13 +87,8 @@ impl Route {
         let mut statuses = BTreeMap::from(REFUSALS.map(|(status, meaning)| (status, (meaning, None))));
         if method != Method::GET {
             let meaning = "Unknown: the request may or may not have taken effect. Send it again.";
-            statuses.insert(
-                202,
-                (
-                    meaning,
-                    Some(SchemaGenerator::subschema_for::<Unknown> as Describe),
-                ),
-            );
+            let describe = SchemaGenerator::subschema_for::<Unknown> as Describe;
+            statuses.insert(202, (meaning, Some(describe)));
         }
         Self {
             gives_pages: false,

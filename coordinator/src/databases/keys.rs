@@ -24,11 +24,8 @@ impl Keys {
     pub(crate) fn note_abort(&mut self, outcome: &Outcome, machine: &Coordinator) {
         let operations = outcome.branches.iter();
         let mut operations = operations.filter_map(|one| machine.operation(outcome.xid, &one.participant));
-        self.aborted.extend(
-            operations
-                .find_map(|one| key_in(&one))
-                .map(|key| (outcome.xid, key)),
-        );
+        let key = operations.find_map(|one| key_in(&one));
+        self.aborted.extend(key.map(|key| (outcome.xid, key)));
         if self.aborted.len() > MAX_ABORTED_KEYS {
             self.aborted.pop_first();
         }

@@ -50,11 +50,8 @@ impl<'a> Roster<'a> {
 
     /// Why transactions cannot commit in this database, if that is known.
     pub(crate) fn database_problem(self, name: &Name) -> Option<&'a str> {
-        let reported = self
-            .databases
-            .agents
-            .report(name)
-            .map(|one| &*one.summary.problem);
+        let report = self.databases.agents.report(name);
+        let reported = report.map(|one| &*one.summary.problem);
         let failing = || self.failures.of_database(name, Instant::now());
         reported.filter(|problem| !problem.is_empty()).or_else(failing)
     }
@@ -78,12 +75,8 @@ impl<'a> Roster<'a> {
     pub(crate) fn stampers(self, names: &[Name]) -> Result<Vec<(Name, Stamper)>, Status> {
         let stamper = |name: &Name| {
             self.check_whole(name)?;
-            let open = self
-                .databases
-                .holds
-                .stampers
-                .get(name)
-                .filter(|one| !one.is_closed());
+            let stamper = self.databases.holds.stampers.get(name);
+            let open = stamper.filter(|one| !one.is_closed());
             let why = match (open, self.databases.agents.report(name)) {
                 _ if !self.is_connected(name) => {
                     (self.database_problem(name)).unwrap_or("its agent is not connected")

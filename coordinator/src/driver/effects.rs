@@ -107,12 +107,8 @@ impl Driver {
                 .use_format(covenant_journal::FORMAT_WITH_PRESUMED_COMMIT),
             _ => {}
         }
-        push_record(
-            &mut self.storage.records,
-            record,
-            force,
-            self.feed.appended(lsn, record),
-        );
+        let events = self.feed.appended(lsn, record);
+        push_record(&mut self.storage.records, record, force, events);
         if record.by().is_some() {
             self.storage.keep_audit_entry();
         }
@@ -180,11 +176,8 @@ impl Driver {
             return;
         }
         *self.operators.tally.alarms.entry(alarm.code).or_default() += 1;
-        if let Some(held_back) = self
-            .operators
-            .lines
-            .count(self.clock.now(), Line::Alarm(alarm.code))
-        {
+        let lines = &mut self.operators.lines;
+        if let Some(held_back) = lines.count(self.clock.now(), Line::Alarm(alarm.code)) {
             let participant = alarm.participant.as_ref().map_or("", |name| name.as_str());
             let xid = alarm.xid.map_or_else(String::new, |xid| xid.to_string());
             tracing::error!(code = alarm.code.as_str(), participant, xid, held_back, "alarm");

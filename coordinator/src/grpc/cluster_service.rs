@@ -201,10 +201,6 @@ pub(super) fn not_owner(member: &Member) -> Status {
                 .to_owned()
         }
     };
-    refusal::with_values(
-        Code::Unavailable,
-        "NOT_OWNER",
-        why,
-        &[("owner", &owner.unwrap_or_default())],
-    )
+    let owner = owner.unwrap_or_default();
+    refusal::with_values(Code::Unavailable, "NOT_OWNER", why, &[("owner", &owner)])
 }

@@ -225,11 +225,8 @@ pub(super) fn with_losses(
         let is_lost = |one: &&mut v1::BranchStatus| {
             one.participant == loss.database && one.state() == v1::BranchState::Committed
         };
-        shown
-            .branches
-            .iter_mut()
-            .filter(is_lost)
-            .for_each(|one| one.set_state(v1::BranchState::Unknown));
+        let lost = shown.branches.iter_mut().filter(is_lost);
+        lost.for_each(|one| one.set_state(v1::BranchState::Unknown));
     }
     shown
 }

@@ -67,11 +67,8 @@ impl Budget {
         }
         let more = bytes - before;
         if self.held.fetch_add(more, Ordering::AcqRel) + more > self.max_bytes {
-            return Err(refusal::exhausted(
-                "MAX_UNFINISHED_BYTES",
-                self.max_bytes,
-                "partly received messages take too much memory",
-            ));
+            let why = "partly received messages take too much memory";
+            return Err(refusal::exhausted("MAX_UNFINISHED_BYTES", self.max_bytes, why));
         }
         Ok(())
     }

@@ -60,11 +60,8 @@ impl Unread {
             unread: self.held.clone(),
         };
         if before + length > self.max_bytes {
-            return Err(refusal::exhausted(
-                "MAX_UNREAD_PAGE_BYTES",
-                self.max_bytes,
-                "callers have not read the pages that they asked for",
-            ));
+            let why = "callers have not read the pages that they asked for";
+            return Err(refusal::exhausted("MAX_UNREAD_PAGE_BYTES", self.max_bytes, why));
         }
         Ok(Bytes::from_owner(held))
     }

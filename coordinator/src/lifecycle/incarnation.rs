@@ -136,13 +136,11 @@ impl<R: FnOnce(Ready)> Process<R> {
             result = self.work(Served { handle, inputs, backups: &backups, listen, metrics_listen }) => result,
         };
         drop(stop);
-        let _ = timeout(
-            self.member
-                .as_ref()
-                .map_or(CLOSE_TIMEOUT, |_| CLUSTER_CLOSE_TIMEOUT),
-            transport.join_next(),
-        )
-        .await;
+        let limit = self
+            .member
+            .as_ref()
+            .map_or(CLOSE_TIMEOUT, |_| CLUSTER_CLOSE_TIMEOUT);
+        let _ = timeout(limit, transport.join_next()).await;
         transport.shutdown().await;
         result
     }
@@ -199,11 +197,9 @@ impl<R: FnOnce(Ready)> Process<R> {
         );
         let driver = tokio::spawn(driver.run(effects, draining));
         let mut phase = handle.phase.clone();
-        let _retaining = JoinSet::from_iter(
-            self.retention
-                .clone()
-                .map(|changes| retain(handle, self.config.clone(), changes)),
-        );
+        let changes = self.retention.clone();
+        let _retaining =
+            JoinSet::from_iter(changes.map(|changes| retain(handle, self.config.clone(), changes)));
         let serving = async {
             // The loop sets the phase once the new incarnation is durable. An error means that the loop has ended.
             if phase.wait_for(|phase| !phase.is_starting()).await.is_ok() {

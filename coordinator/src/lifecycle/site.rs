@@ -94,11 +94,9 @@ fn finish_commits(log: &mut Restored, databases: &BTreeMap<Name, Lineage>) -> BT
             .get(name)
             .map(|one| one.acknowledged.of(one.lineage))
     };
-    let mut marks = BTreeMap::from_iter(
-        databases
-            .keys()
-            .map(|name| (name.clone(), acknowledged(name).unwrap_or_default())),
-    );
+    let names = databases.keys();
+    let mut marks =
+        BTreeMap::from_iter(names.map(|name| (name.clone(), acknowledged(name).unwrap_or_default())));
     for xid in Vec::from_iter(log.durable.open.iter().map(|(xid, _)| xid)) {
         let Some(open) = log.durable.open.get_mut(&xid).filter(|open| !open.ended) else {
             continue;

@@ -79,10 +79,7 @@ pub(crate) fn summary(driver: &Driver, services: Vec<Service>) -> v1::SagaSummar
         summary.open += 1;
         summary.stuck += u64::from(one.state() == SagaState::Stuck);
     }
-    summary.services = services
-        .into_iter()
-        .take(MAX_LISTED)
-        .map(|(one, _)| one)
-        .collect();
+    let listed = services.into_iter().take(MAX_LISTED);
+    summary.services = listed.map(|(one, _)| one).collect();
     summary
 }

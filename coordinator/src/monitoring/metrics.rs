@@ -69,14 +69,8 @@ impl Monitored for Monitor {
 fn cluster(report: &mut Report, member: &covenant_cluster::Member) {
     let (cluster, (can_take_over, behind)) = (member.cluster(), member.progress());
     let catching_up = (!can_take_over).then(|| format!("its replica lacks {behind} bytes of the log; wait"));
-    report.check(
-        "follows_log",
-        member
-            .problem()
-            .map(|(_, why)| why)
-            .or(catching_up)
-            .map_or(Ok(()), Err),
-    );
+    let problem = member.problem().map(|(_, why)| why).or(catching_up);
+    report.check("follows_log", problem.map_or(Ok(()), Err));
     for (name, help, value) in [
         (
             "covenant_cluster_owner",
@@ -103,11 +97,8 @@ fn cluster(report: &mut Report, member: &covenant_cluster::Member) {
     }
     if member.is_on_postgres() {
         let help = "The size of the log's tables in PostgreSQL.";
-        report.gauge(
-            "covenant_cluster_tables_bytes",
-            help,
-            cluster.database_bytes as f64,
-        );
+        let bytes = cluster.database_bytes as f64;
+        report.gauge("covenant_cluster_tables_bytes", help, bytes);
     } else {
         etcd(report, member);
     }
@@ -201,11 +192,8 @@ fn transactions(report: &mut Report, driver: &Driver, needs: &Needs) {
     let help = "Branches that were decided manually or lost, and are not yet forgotten.";
     report.gauge("covenant_heuristics", help, heuristics as f64);
     let help = "Aborts under presumed commit that a participant has not acknowledged yet.";
-    report.gauge(
-        "covenant_unacknowledged_aborts",
-        help,
-        driver.machine.unacknowledged_aborts() as f64,
-    );
+    let aborts = driver.machine.unacknowledged_aborts();
+    report.gauge("covenant_unacknowledged_aborts", help, aborts as f64);
     let help = "Corrupt records that are quarantined.";
     report.gauge("covenant_quarantined_records", help, quarantined as f64);
 }
@@ -292,11 +280,8 @@ fn databases(report: &mut Report, driver: &Driver) {
     report.gauges("covenant_resource_scan_age_seconds", help, "database", scans);
     let help =
         "Transactions that were aborted because an agent found one of their branches past its deadline.";
-    report.counter(
-        "covenant_database_sweep_aborts",
-        help,
-        driver.databases.agents.sweep_aborts,
-    );
+    let aborts = driver.databases.agents.sweep_aborts;
+    report.counter("covenant_database_sweep_aborts", help, aborts);
 }
 
 fn site_backup(report: &mut Report, driver: &Driver) {
@@ -317,11 +302,8 @@ fn feed(report: &mut Report, driver: &Driver) {
     let feed = driver.feed.view(unix_millis(), TOO_LONG_MS);
     let help = "Events of committed transactions since the log was created, each counted once.";
     report.counter("covenant_events", help, feed.newest);
-    report.gauge(
-        "covenant_feed_bytes",
-        "The size of the events that are kept.",
-        feed.bytes as f64,
-    );
+    let about = "The size of the events that are kept.";
+    report.gauge("covenant_feed_bytes", about, feed.bytes as f64);
     let mut gauges = |name, help, value: fn(&ConsumerView) -> Option<f64>| {
         let values = feed
             .consumers
@@ -352,12 +334,8 @@ fn services(report: &mut Report, services: &[Service]) {
     let groups = groups(services, |(one, _)| &*one.name);
     let mut sums = |name, help, count: fn(&Service) -> u64| {
         let sum = |all: &[Service]| all.iter().map(count).sum::<u64>() as f64;
-        report.gauges(
-            name,
-            help,
-            "service",
-            groups.iter().map(|(label, all)| (*label, sum(all))),
-        );
+        let sums = groups.iter().map(|(label, all)| (*label, sum(all)));
+        report.gauges(name, help, "service", sums);
     };
     let help = "Processes of an action service that are connected.";
     sums("covenant_service_replicas", help, |(one, _)| one.replicas);
@@ -379,19 +357,12 @@ fn sagas(report: &mut Report, machine: &covenant_saga::Machine) {
         }
     }
     let open = open.map(|(state, count, oldest)| {
-        (
-            covenant_saga::word(state),
-            f64::from(count),
-            oldest as f64 / 1_000.0,
-        )
+        let seconds = oldest as f64 / 1_000.0;
+        (covenant_saga::word(state), f64::from(count), seconds)
     });
     let help = "Sagas that have not ended, by state.";
-    report.gauges(
-        "covenant_sagas_open",
-        help,
-        "state",
-        open.map(|(state, count, _)| (state, count)),
-    );
+    let counts = open.map(|(state, count, _)| (state, count));
+    report.gauges("covenant_sagas_open", help, "state", counts);
     let help = "When the oldest open saga started, in Unix time; absent if there is none.";
     let oldest = open
         .into_iter()
@@ -403,11 +374,8 @@ fn sagas(report: &mut Report, machine: &covenant_saga::Machine) {
         oldest,
     );
     let counts = machine.counts();
-    report.counter(
-        "covenant_sagas_started",
-        "Sagas that started, each counted once.",
-        counts.started,
-    );
+    let help = "Sagas that started, each counted once.";
+    report.counter("covenant_sagas_started", help, counts.started);
     let ends = [
         ("COMPLETED", counts.completed),
         ("COMPENSATED", counts.compensated),
@@ -415,11 +383,8 @@ fn sagas(report: &mut Report, machine: &covenant_saga::Machine) {
     ];
     let help = "Sagas that ended; those that an operator settled are counted separately.";
     report.counters("covenant_sagas_ended", help, "outcome", ends);
-    report.counter(
-        "covenant_saga_retries",
-        "Saga steps that were retried.",
-        counts.retries,
-    );
+    let help = "Saga steps that were retried.";
+    report.counter("covenant_saga_retries", help, counts.retries);
     let help = "Compensations that got stuck.";
     report.counter(
         "covenant_saga_failed_compensations",

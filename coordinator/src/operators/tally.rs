@@ -52,12 +52,8 @@ pub(crate) struct Tally {
 impl Tally {
     fn totals(&self) -> [u64; 4] {
         let decided = self.committed + self.aborted.iter().sum::<u64>();
-        [
-            decided,
-            self.held_ms.counts.iter().sum(),
-            self.held_ms.sum,
-            self.retries + self.step_retries,
-        ]
+        let held = self.held_ms.counts.iter().sum();
+        [decided, held, self.held_ms.sum, self.retries + self.step_retries]
     }
 
     /// Begins the periods that are due.
@@ -73,12 +69,8 @@ impl Tally {
 
     /// For each period: its start, and its decisions, ended holds, total hold time in milliseconds, and retries.
     pub(crate) fn recent(&self) -> impl Iterator<Item = (Millis, [u64; 4])> {
-        let ends = self
-            .periods
-            .iter()
-            .skip(1)
-            .map(|next| next.1)
-            .chain([self.totals()]);
+        let later = self.periods.iter().skip(1);
+        let ends = later.map(|next| next.1).chain([self.totals()]);
         let periods = self.periods.iter().zip(ends);
         periods.map(|((start, from), to)| (*start, std::array::from_fn(|at| to[at] - from[at])))
     }

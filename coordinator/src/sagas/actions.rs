@@ -137,11 +137,8 @@ impl Services {
             ));
         }
         let name = &hello.name;
-        if self
-            .sessions
-            .values()
-            .any(|one| one.hello.name == *name && one.hello.barrier != hello.barrier)
-        {
+        let mut sessions = self.sessions.values();
+        if sessions.any(|one| one.hello.name == *name && one.hello.barrier != hello.barrier) {
             let why = format!(
                 "a service {name} with another database is already connected, so a retried action could run \
                  twice; use the same database, or another name"

@@ -116,11 +116,8 @@ impl Ended {
 
     /// The latest item of an id. There can be several, because a late completion reopens an ended saga.
     pub(crate) fn find(&self, id: &str) -> Result<Option<(u64, SagaRecord)>, Error> {
-        let mut candidates: Vec<u64> = self
-            .ids
-            .candidates(id.as_bytes())
-            .filter(|index| self.numbers().contains(index))
-            .collect();
+        let indexed = self.ids.candidates(id.as_bytes());
+        let mut candidates: Vec<u64> = indexed.filter(|index| self.numbers().contains(index)).collect();
         candidates.sort_unstable();
         for index in candidates.into_iter().rev() {
             let record = self.get(index)?.ok_or_else(|| corrupt(index))?;

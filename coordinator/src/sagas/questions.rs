@@ -36,10 +36,8 @@ impl Questions {
 
     /// Passes an answer on. It is ignored if it is late, repeated, or from somebody who was not asked.
     pub(crate) fn answered(&mut self, answer: AnswerHistoryRequest) {
-        if self
-            .0
-            .get(&answer.number)
-            .is_some_and(|(name, _)| *name == answer.participant)
+        let asked = self.0.get(&answer.number);
+        if asked.is_some_and(|(name, _)| *name == answer.participant)
             && let Some((_, asker)) = self.0.remove(&answer.number)
         {
             let _ = asker.send(answer);

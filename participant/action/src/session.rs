@@ -109,11 +109,8 @@ async fn session(
             running.push(answer(store, action));
         }
         if answering.is_empty() {
-            answering.extend(
-                questions
-                    .pop_front()
-                    .map(|one| history::answer(name, link, store, one)),
-            );
+            let question = questions.pop_front();
+            answering.extend(question.map(|one| history::answer(name, link, store, one)));
         }
         tokio::select! {
             frame = frames.message(), if waiting.is_empty() => {

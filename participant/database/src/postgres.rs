@@ -123,11 +123,8 @@ impl Server {
             server: String::new(),
             problems: findings.into_iter().map(Problem::from).collect(),
         };
-        if !checked
-            .problems
-            .iter()
-            .any(|one| one.code == "transaction_read_only")
-        {
+        let mut problems = checked.problems.iter();
+        if !problems.any(|one| one.code == "transaction_read_only") {
             // Without Covenant's settings, which a pooler would pass on to its other clients.
             let connection = self.wrap(self.connector.connect_as_is().await?);
             let (server, lacking) = connection.schema_rights().await?;

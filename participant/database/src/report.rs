@@ -199,11 +199,8 @@ impl Reporter {
             detail: "another program prepared it, and Covenant never touches it".into(),
             ..v1::DatabaseBranch::default()
         };
-        shown
-            .into_iter()
-            .map(branch)
-            .chain(self.others.iter().map(other))
-            .collect()
+        let others = self.others.iter().map(other);
+        shown.into_iter().map(branch).chain(others).collect()
     }
 }
 

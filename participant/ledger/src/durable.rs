@@ -94,11 +94,8 @@ impl DurableState {
         from: Option<u64>,
         limit: usize,
     ) -> Result<(Vec<Entry>, Option<u64>), Error> {
-        let held = self
-            .state
-            .books
-            .get(account.as_str())
-            .ok_or_else(|| Error::NoAccount(account.clone()))?;
+        let found = self.state.books.get(account.as_str());
+        let held = found.ok_or_else(|| Error::NoAccount(account.clone()))?;
         let mut next = from.or(held.last_entry);
         let mut entries = Vec::new();
         while let Some(index) = next.filter(|_| entries.len() < limit) {

@@ -325,12 +325,8 @@ impl<L: Log> Live<L> {
     /// Closes an account. Repeating it succeeds.
     pub(crate) fn close_account(&mut self, name: &AccountName) -> Result<Lsn, Error> {
         self.state.books.check_close(name)?;
-        if self
-            .state
-            .books
-            .get(name.as_str())
-            .is_some_and(|account| account.closed)
-        {
+        let known = self.state.books.get(name.as_str());
+        if known.is_some_and(|account| account.closed) {
             return Ok(self.appended);
         }
         self.refuse_backlog()?;
@@ -339,11 +335,8 @@ impl<L: Log> Live<L> {
 
     /// Records a low-water mark once enough tombstones have gathered (section 6). Skipping one is safe: the next is higher.
     pub(crate) fn raise_low_water_mark(&mut self, lineage: Lineage, floor: Floor) -> Result<(), Error> {
-        let risen = self
-            .state
-            .low_water_marks
-            .get(&lineage)
-            .is_none_or(|known| *known < floor);
+        let known = self.state.low_water_marks.get(&lineage);
+        let risen = known.is_none_or(|known| *known < floor);
         if !risen || self.tombstones < self.tombstones_per_mark {
             return Ok(());
         }

@@ -55,11 +55,8 @@ impl Hold {
             branches.truncate(limit + 1);
         }
         branches.sort_unstable_by_key(|branch| (branch.prepared_at, branch.xid));
-        let lines = branches
-            .iter()
-            .flat_map(lines)
-            .filter(|(place, _)| Some(*place) > after)
-            .take(limit);
+        let all = branches.iter().flat_map(lines);
+        let lines = all.filter(|(place, _)| Some(*place) > after).take(limit);
         let (places, holds): (Vec<HoldPlace>, Vec<Self>) = lines.unzip();
         (holds, places.last().copied())
     }
@@ -221,11 +218,8 @@ fn lines<'a>(branch: &PreparedBranch<'a>) -> impl Iterator<Item = (HoldPlace, Ho
     };
     let movement = move |one: &Movement| hold(&one.account, one.currency, Held::Amount(one.amount));
     let assertion = move |one: &Assertion| hold(&one.account, one.currency, Held::AtLeast(one.at_least));
-    let all = movements
-        .movements
-        .iter()
-        .map(movement)
-        .chain(movements.assertions.iter().map(assertion));
+    let moved = movements.movements.iter().map(movement);
+    let all = moved.chain(movements.assertions.iter().map(assertion));
     (0..)
         .zip(all)
         .map(move |(line, hold)| (HoldPlace { since, xid, line }, hold))

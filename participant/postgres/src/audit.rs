@@ -34,11 +34,8 @@ pub(crate) async fn keep(
         return Ok(());
     };
     let now = millis(SystemTime::now());
-    link(
-        connection,
-        &resolved_by_hand(now, by, &transaction_id(row.get(0))?, xid, what),
-    )
-    .await
+    let id = transaction_id(row.get(0))?;
+    link(connection, &resolved_by_hand(now, by, &id, xid, what)).await
 }
 
 /// Appends an admin command to the chain, in the open transaction.

@@ -62,11 +62,8 @@ impl SessionLock {
                 }
             } else {
                 // The role may lack the right to do this. The error below then names the process.
-                let _ = bounded(value(
-                    connection,
-                    &format!("SELECT pg_terminate_backend(pid) {own}"),
-                ))
-                .await;
+                let end = format!("SELECT pg_terminate_backend(pid) {own}");
+                let _ = bounded(value(connection, &end)).await;
                 if began.elapsed() >= Duration::from_millis(LOCK_TIMEOUT_MS) {
                     return Err(Error::Abandoned { pid });
                 }

@@ -178,11 +178,8 @@ impl<W: Work> Postgres<W> {
         let _turn = self.0.pool.preparing.acquire().await;
         let connection = self.lend().await?;
         let entry = self.0.preparing.enter(connection.pid, &branch.transaction_id);
-        let vote = within(
-            ANSWER_TIMEOUT_MS,
-            self.0.branches.prepare(&connection, branch, is_announced),
-        )
-        .await?;
+        let prepare = self.0.branches.prepare(&connection, branch, is_announced);
+        let vote = within(ANSWER_TIMEOUT_MS, prepare).await?;
         let victim = entry.victim().filter(|_| matches!(vote, Vote::No(_)));
         connection.give_back();
         Ok(victim.map_or((vote, false), |reason| (Vote::No(reason), true)))
@@ -191,11 +188,8 @@ impl<W: Work> Postgres<W> {
     async fn announce_all(&self, branches: Vec<Branch>) -> Result<bool, Error> {
         let _turn = self.0.pool.preparing.acquire().await;
         let connection = self.lend().await?;
-        let is_done = within(
-            ANSWER_TIMEOUT_MS,
-            self.0.branches.announce_all(&connection, &branches),
-        )
-        .await?;
+        let announce = self.0.branches.announce_all(&connection, &branches);
+        let is_done = within(ANSWER_TIMEOUT_MS, announce).await?;
         connection.give_back();
         Ok(is_done)
     }
@@ -210,11 +204,8 @@ impl<W: Work> Postgres<W> {
     /// Ends a branch and settles it together with others. `None` means that it must be ended again, alone.
     async fn end_together(&self, xid: Xid, what: Decision) -> Result<Option<Decision>, Error> {
         let connection = self.lend().await?;
-        let found = within(
-            ANSWER_TIMEOUT_MS,
-            self.0.branches.end_unsettled(&connection, xid, what),
-        )
-        .await?;
+        let end = self.0.branches.end_unsettled(&connection, xid, what);
+        let found = within(ANSWER_TIMEOUT_MS, end).await?;
         connection.give_back();
         let settle_all = |ended| self.settle_all(ended).map(took_effect);
         let ended = (xid, what == Decision::Commit);
@@ -340,12 +331,8 @@ impl<W: Work> Postgres<W> {
         for row in query(&connection, "SELECT lineage, lsn FROM covenant.position", &[]).await? {
             see(lineage(row.get(0)), unsigned(row.get(1)));
         }
-        let floors = query(
-            &connection,
-            "SELECT lineage, counter, seq FROM covenant.floor",
-            &[],
-        )
-        .await?;
+        let read = "SELECT lineage, counter, seq FROM covenant.floor";
+        let floors = query(&connection, read, &[]).await?;
         let floors = floors.iter().map(|row| {
             let (counter, seq) = (unsigned(row.get(1)), unsigned(row.get(2)));
             (lineage(row.get(0)), Floor { counter, seq })

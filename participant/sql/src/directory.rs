@@ -198,13 +198,9 @@ impl Directory {
             transaction_id: transaction_id.to_owned(),
             branches,
         };
-        let call = |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move {
-                DatabaseServiceClient::new(channel)
-                    .release_branches(request)
-                    .await
-            }
+        let call = async |to, until| {
+            let mut stub = DatabaseServiceClient::new(to);
+            stub.release_branches(bounded(request.clone(), until)).await
         };
         if let Err(error) = Box::pin(self.client.link().ask(BRIEF_WAIT, call)).await {
             tracing::warn!(transaction_id, %error, "branches were not released, and stay prepared until their deadline");

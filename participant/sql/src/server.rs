@@ -79,11 +79,8 @@ where
             let joined = match covenant.join(&context).await {
                 Ok(joined) => joined,
                 Err(error @ Error::Misuse(_)) => {
-                    return Ok(refusal(
-                        is_grpc,
-                        (StatusCode::BAD_REQUEST, Code::InvalidArgument),
-                        &error,
-                    ));
+                    let codes = (StatusCode::BAD_REQUEST, Code::InvalidArgument);
+                    return Ok(refusal(is_grpc, codes, &error));
                 }
                 Err(error) => return Ok(refusal(is_grpc, status(&error), &error)),
             };

@@ -51,11 +51,8 @@ impl Work {
             );
             return Err(Error::misuse("BAD_ARGUMENT", message));
         }
-        if self
-            .operations
-            .insert(participant.to_owned(), operation)
-            .is_some()
-        {
+        let earlier = self.operations.insert(participant.to_owned(), operation);
+        if earlier.is_some() {
             return Err(Error::Misuse(format!(
                 "the transaction has a second operation for {participant}; combine them into one"
             )));

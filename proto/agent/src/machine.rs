@@ -226,11 +226,8 @@ impl Agent {
         let mut found = Vec::from_iter(found);
         found.sort_by_key(|(branch, is_prepared)| (self.findings.contains_key(branch), !is_prepared));
         for (branch, _) in found {
-            if self
-                .jobs
-                .get(&Task::Settle(branch.clone()))
-                .is_some_and(|job| job.is_paused)
-            {
+            let running = self.jobs.get(&Task::Settle(branch.clone()));
+            if running.is_some_and(|job| job.is_paused) {
                 self.find(branch, Finding::Stuck);
             } else if self.log == Some(branch.log) {
                 self.settle(branch, Step::Fence);

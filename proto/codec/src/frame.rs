@@ -201,11 +201,8 @@ pub fn hello(hello: &Hello) -> v1::Hello {
             promised: Some(ids::floor(seen.promised)),
         });
     let mut protocol_versions = vec![PROTOCOL_VERSION];
-    protocol_versions.extend(
-        hello
-            .supports_presumed_commit
-            .then_some(VERSION_WITH_PRESUMED_COMMIT),
-    );
+    let presumes = hello.supports_presumed_commit;
+    protocol_versions.extend(presumes.then_some(VERSION_WITH_PRESUMED_COMMIT));
     v1::Hello {
         protocol_versions,
         name: hello.name.as_str().to_owned(),

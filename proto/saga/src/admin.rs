@@ -198,15 +198,12 @@ impl Saga {
         }
         let is_undone = self.is_compensating();
         for step in 1..=self.steps().len() as u32 {
-            let at = self.close_run(
-                step,
-                false,
-                if is_undone {
-                    StepState::Skipped
-                } else {
-                    StepState::Done
-                },
-            );
+            let state = if is_undone {
+                StepState::Skipped
+            } else {
+                StepState::Done
+            };
+            let at = self.close_run(step, false, state);
             if is_undone && self.run(at).state() == StepState::Done && self.step(at).undo.is_some() {
                 self.close_run(step, true, StepState::Done);
             }

@@ -34,21 +34,15 @@ impl Saga {
             let is_past = self
                 .runs()
                 .any(|at| self.step(at).kind() == StepKind::MustSucceed);
-            (
-                has_ended,
-                SagaState::Completed,
-                if is_past {
-                    SagaState::ForwardOnly
-                } else {
-                    SagaState::Running
-                },
-            )
+            let open = if is_past {
+                SagaState::ForwardOnly
+            } else {
+                SagaState::Running
+            };
+            (has_ended, SagaState::Completed, open)
         };
-        let is_stuck = self
-            .progress
-            .runs
-            .iter()
-            .any(|run| run.state() == StepState::Stuck);
+        let runs = &self.progress.runs;
+        let is_stuck = runs.iter().any(|run| run.state() == StepState::Stuck);
         self.state = match (is_stuck, has_ended) {
             (true, _) => SagaState::Stuck,
             (false, true) => end,

@@ -14,11 +14,8 @@ pub(crate) const REJOIN_MS: Millis = 1_000;
 impl From<&View> for Answer {
     fn from(view: &View) -> Self {
         let unknown = |why: &str| Self::Unknown(format!("{}: {why}", view.transaction_id));
-        if view
-            .branches
-            .iter()
-            .any(|branch| branch.heuristic.is_some() && branch.damage != Some(false))
-        {
+        let mut branches = view.branches.iter();
+        if branches.any(|branch| branch.heuristic.is_some() && branch.damage != Some(false)) {
             return unknown("a branch was lost, or decided manually against the outcome");
         }
         match (view.outcome, &view.aborted) {
@@ -85,15 +82,12 @@ impl Saga {
                 } else {
                     result
                 };
-                self.note(
-                    Some(at),
-                    Note::Done,
-                    if self.is_compensating() && !self.run(at).undo {
-                        "after the saga had begun to compensate"
-                    } else {
-                        ""
-                    },
-                );
+                let why = if self.is_compensating() && !self.run(at).undo {
+                    "after the saga had begun to compensate"
+                } else {
+                    ""
+                };
+                self.note(Some(at), Note::Done, why);
                 self.edit(at).uncertain = false;
                 self.done(at, result);
             }
@@ -175,17 +169,11 @@ impl Saga {
         if !self.run(at).cancelling {
             self.note(Some(at), Note::Accepted, "");
         } else if self.is_final(at) || self.unrecorded_behind(at).is_some() {
-            self.stick(
-                at,
-                SagaProblem::OutcomeUnknown,
-                "the service has neither completed nor withdrawn it",
-            );
+            let why = "the service has neither completed nor withdrawn it";
+            self.stick(at, SagaProblem::OutcomeUnknown, why);
         } else {
-            self.note(
-                Some(at),
-                Note::Accepted,
-                "the service cannot withdraw it, so the saga waits for its completion",
-            );
+            let why = "the service cannot withdraw it, so the saga waits for its completion";
+            self.note(Some(at), Note::Accepted, why);
             self.edit(at).abandoned = true;
             self.compensate(&format!("{} did not complete in time", self.step(at).name));
         }

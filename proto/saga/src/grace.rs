@@ -220,11 +220,8 @@ impl Saga {
                 self.doubt(at);
                 if !self.is_repeatable(at) {
                     if answer == Answer::Interrupted {
-                        self.note(
-                            Some(at),
-                            Note::Unknown,
-                            "the coordinator stopped before the response came",
-                        );
+                        let why = "the coordinator stopped before the response came";
+                        self.note(Some(at), Note::Unknown, why);
                     }
                     self.stick_unrepeated(at);
                 }

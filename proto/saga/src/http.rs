@@ -336,12 +336,8 @@ impl Request {
     /// The request with its path, its body and its lookup filled.
     pub(crate) fn filled(mut self, fill: Fill<'_>) -> Result<Self, String> {
         if let Some(lookup) = self.lookup.take() {
-            self.lookup = Some(
-                lookup
-                    .filled(fill)
-                    .map_err(|why| format!("lookup: {why}"))?
-                    .into(),
-            );
+            let filled = lookup.filled(fill);
+            self.lookup = Some(filled.map_err(|why| format!("lookup: {why}"))?.into());
         }
         self.is_link = !self.path.starts_with('/');
         self.path = fill.path(&self.path)?;

@@ -162,12 +162,8 @@ impl Machine {
     /// When the next `Tick` is due.
     #[must_use]
     pub fn next_deadline(&self) -> Option<UnixMillis> {
-        self.deadlines
-            .first()
-            .map(|(at, _)| *at)
-            .into_iter()
-            .chain(self.budgets.next_due())
-            .min()
+        let deadline = self.deadlines.first().map(|(at, _)| *at);
+        deadline.into_iter().chain(self.budgets.next_due()).min()
     }
 
     /// The time of the last event. If the clock is behind it, a `Tick` is due, so that the timers follow the clock.
@@ -355,11 +351,8 @@ impl Machine {
         if !is_paused {
             entry.schedule(&saga, &mut self.deadlines, &mut self.budgets);
         }
-        let is_calling = saga
-            .progress
-            .runs
-            .iter()
-            .any(|run| run.state() == StepState::Running);
+        let runs = &saga.progress.runs;
+        let is_calling = runs.iter().any(|run| run.state() == StepState::Running);
         entry.decoded = is_calling.then_some(saga);
         Some(result)
     }

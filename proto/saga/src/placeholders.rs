@@ -116,12 +116,8 @@ fn bare_name(text: &str) -> &str {
     loop {
         let run = text[end..].split(|c| !is_plain(c)).next().unwrap_or_default();
         if end == 0 || run.starts_with('.') {
-            end += run
-                .split("..")
-                .next()
-                .unwrap_or_default()
-                .trim_end_matches('.')
-                .len();
+            let before = run.split("..").next().unwrap_or_default();
+            end += before.trim_end_matches('.').len();
         }
         // After an input, which has no fields, `[0]` is text.
         match index(&text[end..]).map(|number| end + number.len() + 2) {

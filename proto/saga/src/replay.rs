@@ -66,13 +66,8 @@ impl Replay {
         for (record, seen) in self.open.values_mut() {
             let mut saga = Saga::of(record);
             if *seen != Some(self.unreadable) || !works(saga.steps()).all(is_inside) {
-                services.extend(
-                    saga.start
-                        .definition
-                        .iter()
-                        .flat_map(http_services)
-                        .map(str::to_owned),
-                );
+                let named = saga.start.definition.iter().flat_map(http_services);
+                services.extend(named.map(str::to_owned));
                 saga.now = now;
                 saga.lose_history();
                 record.progress = saga.record().progress;

@@ -225,12 +225,8 @@ impl Saga {
             history.remove(oldest);
         }
         while prost::encoding::message::encoded_len_repeated(1, history) > MAX_HISTORY_BYTES {
-            history.remove(
-                history[..history.len() - 1]
-                    .iter()
-                    .position(is_failure)
-                    .unwrap_or(0),
-            );
+            let oldest = history[..history.len() - 1].iter().position(is_failure);
+            history.remove(oldest.unwrap_or(0));
         }
     }
 }

@@ -75,11 +75,8 @@ impl Saga {
     #[must_use]
     pub fn problem(&self) -> (SagaProblem, String) {
         let notes = |step, undo| {
-            self.progress
-                .history
-                .iter()
-                .rev()
-                .filter(move |note| (note.step, note.undo) == (step, undo))
+            let notes = self.progress.history.iter().rev();
+            notes.filter(move |note| (note.step, note.undo) == (step, undo))
         };
         if self.is_halted() {
             let last = notes(0, false).find(|note| note.kind() == Note::Stuck);
@@ -93,11 +90,8 @@ impl Saga {
         };
         let (run, owner) = (self.run(at), &self.step(at).owner);
         let mut notes = notes(run.step, run.undo);
-        let mut text = format!(
-            "{}: {}",
-            self.label(at),
-            notes.next().map_or("", |note| &note.text)
-        );
+        let last = notes.next().map_or("", |note| &note.text);
+        let mut text = format!("{}: {last}", self.label(at));
         if let Some(error) = notes
             .next()
             .filter(|note| matches!(note.kind(), Note::NotDone | Note::Unknown))
@@ -111,11 +105,8 @@ impl Saga {
     }
 
     pub(crate) fn label(&self, at: usize) -> String {
-        format!(
-            "{}{}",
-            if self.run(at).undo { "the undo of " } else { "" },
-            self.step(at).name
-        )
+        let undo = if self.run(at).undo { "the undo of " } else { "" };
+        format!("{undo}{}", self.step(at).name)
     }
 
     fn described(&self, note: &SagaNote) -> SagaNote {

@@ -238,11 +238,8 @@ impl Committer {
             queue = match wait {
                 None => shared.wake.wait(queue).unwrap_or_else(PoisonError::into_inner),
                 Some(wait) => {
-                    shared
-                        .wake
-                        .wait_timeout(queue, wait)
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .0
+                    let woken = shared.wake.wait_timeout(queue, wait);
+                    woken.unwrap_or_else(PoisonError::into_inner).0
                 }
             };
             queue.asleep = false;
@@ -274,12 +271,8 @@ impl Committer {
         self.image.sync().map_err(FatalCause::Force)?;
         let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         shared.counters.force_us.add(took_us);
-        if shared
-            .counters
-            .forces
-            .fetch_add(1, Ordering::Relaxed)
-            .is_multiple_of(FORCES_PER_VERIFY)
-        {
+        let forces = shared.counters.forces.fetch_add(1, Ordering::Relaxed);
+        if forces.is_multiple_of(FORCES_PER_VERIFY) {
             self.image.verify().map_err(FatalCause::Force)?;
         }
         if let Some((first, last)) = span {

@@ -102,11 +102,8 @@ impl FileSystem {
 /// # Errors
 /// [`Error::StillCached`], [`Error::CannotTellCached`], [`Error::Io`].
 fn drop_from_cache(file: &File, path: &Path, attempts: u32) -> Result<(u64, u32), Error> {
-    let pages = file
-        .metadata()
-        .map_err(Error::io("look at", path))?
-        .len()
-        .div_ceil(PAGE_BYTES);
+    let metadata = file.metadata().map_err(Error::io("look at", path))?;
+    let pages = metadata.len().div_ceil(PAGE_BYTES);
     let drop_it = || {
         fadvise(file, 0, None, Advice::DontNeed)
             .map_err(|error| Error::io("drop from cache", path)(error.into()))

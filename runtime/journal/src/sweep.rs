@@ -120,9 +120,6 @@ pub(crate) fn first_kept_block(
     }
     let start = BlockKey { first: items.start };
     let block = image.scan_back(space, &start.key(u16::MAX)).next().transpose()?;
-    Ok(Some(
-        block
-            .and_then(|(key, _)| BlockKey::parse(&key))
-            .map_or(items.start, |(block, _)| block.first),
-    ))
+    let block = block.and_then(|(key, _)| BlockKey::parse(&key));
+    Ok(Some(block.map_or(items.start, |(block, _)| block.first)))
 }

@@ -45,11 +45,8 @@ impl Tail {
     /// Whether sled finds the last segment when it starts from this LSN: 0, or that of a snapshot.
     pub(crate) fn is_whole_from(&self, lsn: i64) -> bool {
         let from = lsn / SEGMENT_BYTES * SEGMENT_BYTES;
-        let stable = self
-            .segments
-            .range(from..)
-            .map(|(_, stable)| *stable)
-            .fold(from, i64::max);
+        let later = self.segments.range(from..);
+        let stable = later.map(|(_, stable)| *stable).fold(from, i64::max);
         let lowest = stable.max(0) / SEGMENT_BYTES * SEGMENT_BYTES;
         match self.segments.last_key_value() {
             Some((last, _)) if *last >= lowest => {

@@ -148,13 +148,8 @@ impl Report {
     /// Adds a histogram. Values are multiplied by `unit`, for example 0.001 to show milliseconds as seconds.
     pub fn histogram(&mut self, name: &'static str, help: &'static str, unit: f64, histogram: &Histogram) {
         let value = Value::Histogram(unit, Box::new(*histogram));
-        self.add(
-            name,
-            help,
-            MetricType::Histogram,
-            NO_LABEL,
-            vec![(String::new(), value)],
-        );
+        let values = vec![(String::new(), value)];
+        self.add(name, help, MetricType::Histogram, NO_LABEL, values);
     }
 
     /// Adds a log's metrics, and the check that it is writable.
@@ -162,11 +157,8 @@ impl Report {
         self.check("log_writable", log.writable());
         let help = "Records written to the log.";
         self.counter("covenant_log_records", help, log.records);
-        self.counter(
-            "covenant_log_written_bytes",
-            "Bytes written to the log.",
-            log.bytes,
-        );
+        let help = "Bytes written to the log.";
+        self.counter("covenant_log_written_bytes", help, log.bytes);
         let help = "Bytes of log above the last checkpoint, which the next start reads.";
         self.gauge("covenant_log_size_bytes", help, log.replay_bytes as f64);
         let help = "How long each fsync of the log took.";

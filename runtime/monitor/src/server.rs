@@ -179,11 +179,8 @@ fn security(report: &mut Report, gate: Overview) {
          without TLS.";
     report.gauge("covenant_insecure", help, f64::from(gate.insecure));
     let help = "1 if a changed certificate, key or access file cannot be used.";
-    report.gauge(
-        "covenant_tls_files_unusable",
-        help,
-        f64::from(gate.problem.is_some()),
-    );
+    let is_unusable = gate.problem.is_some();
+    report.gauge("covenant_tls_files_unusable", help, f64::from(is_unusable));
     let latest_first = gate.certificates.iter().rev();
     let earliest: BTreeMap<_, _> = latest_first
         .map(|(holder, one)| (holder.to_string(), one.not_after as f64))
@@ -197,25 +194,13 @@ fn security(report: &mut Report, gate: Overview) {
     );
     let transports = || ["clear", "tls"].into_iter();
     let open = transports().zip(gate.open.map(|count| count as f64));
-    report.gauges(
-        "covenant_connections",
-        "Open gRPC connections.",
-        "transport",
-        open,
-    );
+    let help = "Open gRPC connections.";
+    report.gauges("covenant_connections", help, "transport", open);
     let accepted = transports().zip(gate.accepted);
-    report.counters(
-        "covenant_connections_accepted",
-        "Accepted gRPC connections.",
-        "transport",
-        accepted,
-    );
-    report.counters(
-        "covenant_access_denied",
-        "Refused calls and connections.",
-        "code",
-        gate.denied,
-    );
+    let help = "Accepted gRPC connections.";
+    report.counters("covenant_connections_accepted", help, "transport", accepted);
+    let help = "Refused calls and connections.";
+    report.counters("covenant_access_denied", help, "code", gate.denied);
 }
 
 /// Adds Prometheus' standard `process_*` metrics.
@@ -225,11 +210,8 @@ fn process(report: &mut Report, started: SystemTime) {
     report.gauge("process_start_time_seconds", help, started.as_secs_f64());
     if let Some(figures) = ProcessFigures::of(std::process::id()) {
         let help = "Resident memory.";
-        report.gauge(
-            "process_resident_memory_bytes",
-            help,
-            figures.resident_kib as f64 * 1024.0,
-        );
+        let bytes = figures.resident_kib as f64 * 1024.0;
+        report.gauge("process_resident_memory_bytes", help, bytes);
         let help = "CPU time in user and kernel mode.";
         report.seconds("process_cpu_seconds", help, figures.cpu_us as f64 / 1e6);
     }

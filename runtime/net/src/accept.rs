@@ -83,12 +83,8 @@ impl Gate {
             };
             let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
                 let cause = format!("the bound of {most} connections to this port is reached");
-                Denied::new(
-                    "BOUND_REACHED",
-                    cause,
-                    "new connections are closed until others end",
-                )
-                .noted(Some(remote));
+                let way = "new connections are closed until others end";
+                Denied::new("BOUND_REACHED", cause, way).noted(Some(remote));
                 return Poll::Pending;
             };
             let (control, port) = (Arc::<Control>::default(), Arc::clone(&port));
@@ -128,14 +124,8 @@ impl UnknownPeers {
         }
         let (remote, oldest) = self.0.remove(sources.values().max().map_or(0, |(_, at)| at.0));
         let cause = format!("more than MAX_STRANGERS ({MAX_STRANGERS}) connections are not authenticated");
-        oldest.cut(
-            Denied::new(
-                "BOUND_REACHED",
-                cause,
-                "the oldest connection of the address with the most connections is closed",
-            )
-            .noted(Some(remote)),
-        );
+        let way = "the oldest connection of the address with the most connections is closed";
+        oldest.cut(Denied::new("BOUND_REACHED", cause, way).noted(Some(remote)));
     }
 }
 
@@ -271,9 +261,6 @@ fn explain(error: &io::Error) -> Option<Denied> {
             "check the client's address, and that the certificate has this server's role and the usage serverAuth",
         ),
     };
-    Some(Denied::new(
-        "CERTIFICATE_REJECTED",
-        format!("a client refused this server's certificate ({alert:?}): {why}"),
-        way,
-    ))
+    let cause = format!("a client refused this server's certificate ({alert:?}): {why}");
+    Some(Denied::new("CERTIFICATE_REJECTED", cause, way))
 }

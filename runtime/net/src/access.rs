@@ -83,18 +83,12 @@ impl Access {
         let is_it = |token: &&Token| token.hash.as_bytes().ct_eq(hash.as_bytes()).into();
         let lines: Vec<_> = self.tokens.iter().filter(is_it).collect();
         let Some(first) = lines.iter().min_by_key(|token| token.expires) else {
-            return Err(Denied::new(
-                "TOKEN_REFUSED",
-                "the token is unknown or was revoked",
-                NEW_TOKEN,
-            ));
+            let cause = "the token is unknown or was revoked";
+            return Err(Denied::new("TOKEN_REFUSED", cause, NEW_TOKEN));
         };
         if first.expires < crate::now() {
-            let cause = format!(
-                "the token of {} expired at {}",
-                first.identity,
-                crate::time_text(first.expires)
-            );
+            let time = crate::time_text(first.expires);
+            let cause = format!("the token of {} expired at {time}", first.identity);
             return Err(Denied::new("TOKEN_REFUSED", cause, NEW_TOKEN));
         }
         let identities = lines.iter().map(|token| token.identity.clone()).collect();

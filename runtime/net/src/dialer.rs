@@ -77,11 +77,8 @@ impl Dialer {
         let trust = credentials.trust();
         let Some(own) = &trust.own else {
             let way = "give --tls-dir with tls.crt and tls.key, or send a token to the server's --token-listen port";
-            return Some(Denied::new(
-                "NO_CREDENTIALS",
-                "the client showed no certificate",
-                way,
-            ));
+            let cause = "the client showed no certificate";
+            return Some(Denied::new("NO_CREDENTIALS", cause, way));
         };
         trust.verify(&own.chain, None).err()
     }

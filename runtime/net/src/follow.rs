@@ -54,11 +54,8 @@ pub fn addresses(list: &str) -> Result<Vec<Uri>, String> {
         (own, _) if !own.eq_ignore_ascii_case(&scheme) => Err(format!("it mixes {scheme}:// and {own}://")),
         (_, rest) => Uri::try_from(format!("{scheme}://{rest}")).map_err(|error| error.to_string()),
     };
-    list.split(',')
-        .map(str::trim)
-        .filter(|url| !url.is_empty())
-        .map(parse)
-        .collect()
+    let urls = list.split(',').map(str::trim);
+    urls.filter(|url| !url.is_empty()).map(parse).collect()
 }
 
 /// When the owner was found, and its address, once for each connection that may go there without a new search.
@@ -188,11 +185,8 @@ impl Follower {
             } else if is_silent || self.is_cluster.load(Relaxed) || self.has_raw_calls.load(Relaxed) {
                 // This member is asked first, because a search could find it under another address.
                 let ask = || async {
-                    timeout(
-                        CONNECT_SEARCH,
-                        Member::new(connector, uri, address).ask(connector),
-                    )
-                    .await
+                    let member = Member::new(connector, uri, address);
+                    timeout(CONNECT_SEARCH, member.ask(connector)).await
                 };
                 let mut answer = ask().await;
                 // A balancer may have led the question to the frozen member too.

@@ -192,11 +192,8 @@ impl Gate {
         }
         let way =
             "use https:// in the address, and --tls-dir with a directory from `covenant pki issue ROLE NAME`";
-        Err(Denied::new(
-            "TLS_REQUIRED",
-            "the client speaks clear text, and the server only TLS",
-            way,
-        ))
+        let cause = "the client speaks clear text, and the server only TLS";
+        Err(Denied::new("TLS_REQUIRED", cause, way))
     }
 
     /// Counts the connection while `lasts` runs.
@@ -223,16 +220,10 @@ impl Gate {
     #[must_use]
     pub fn overview(&self) -> Overview {
         let (trust, open) = (self.credentials().trust(), lock(&self.0.open));
-        let own = trust
-            .own
-            .iter()
-            .flat_map(|own| &own.certificates)
-            .map(|one| (Holder::Own, one));
-        let authorities = trust
-            .authorities
-            .iter()
-            .flat_map(|all| &all.certificates)
-            .map(|one| (Holder::Authority, one));
+        let own = trust.own.iter().flat_map(|own| &own.certificates);
+        let own = own.map(|one| (Holder::Own, one));
+        let authorities = trust.authorities.iter().flat_map(|all| &all.certificates);
+        let authorities = authorities.map(|one| (Holder::Authority, one));
         let all = own
             .chain(authorities)
             .chain(open.values().flatten().map(|one| (Holder::Peer, one)));

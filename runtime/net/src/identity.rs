@@ -73,11 +73,8 @@ impl FromStr for Role {
 }
 
 pub(crate) fn list(items: &[impl ToString], between: &str) -> String {
-    items
-        .iter()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(between)
+    let words = items.iter().map(ToString::to_string);
+    words.collect::<Vec<_>>().join(between)
 }
 
 /// A role, and the name of whoever has it.
@@ -109,11 +106,8 @@ impl Identity {
     /// The URI that a certificate carries: `covenant://ROLE/NAME`.
     #[must_use]
     pub fn to_uri(&self) -> String {
-        format!(
-            "{SCHEME}{}/{}",
-            self.role,
-            utf8_percent_encode(&self.name, ESCAPED)
-        )
+        let name = utf8_percent_encode(&self.name, ESCAPED);
+        format!("{SCHEME}{}/{name}", self.role)
     }
 
     fn from_uri(uri: &str) -> Option<Self> {
@@ -269,11 +263,8 @@ impl Peer {
         } else {
             "use a certificate or token with that role (`covenant pki issue ROLE NAME`)"
         };
-        Err(Denied::new(
-            "WRONG_ROLE",
-            format!("{who} may not call {what}, which needs the role {needed}"),
-            way,
-        ))
+        let cause = format!("{who} may not call {what}, which needs the role {needed}");
+        Err(Denied::new("WRONG_ROLE", cause, way))
     }
 
     /// # Errors

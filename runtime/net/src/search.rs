@@ -75,12 +75,8 @@ impl Member {
         request.headers_mut()?.extend(token);
         let response = self.channel.clone().oneshot(request.body(Body::empty()).ok()?);
         let status = Status::from_header_map(response.await.ok()?.headers())?;
-        let owner: Uri = status
-            .get_details_error_info()?
-            .metadata
-            .get("owner")?
-            .parse()
-            .ok()?;
+        let info = status.get_details_error_info()?;
+        let owner: Uri = info.metadata.get("owner")?.parse().ok()?;
         // The scheme stays ours, so no hint leads from TLS to clear text.
         format!("{}://{}", self.uri.scheme()?, owner.authority()?)
             .parse()

@@ -43,11 +43,8 @@ pub(crate) fn in_words(error: &Error) -> String {
 
 pub(crate) fn not_tls() -> Denied {
     let way = "use http:// in the address, or start the server with --tls-dir";
-    Denied::new(
-        "NOT_TLS",
-        "the client speaks TLS, and the server only clear text",
-        way,
-    )
+    let cause = "the client speaks TLS, and the server only clear text";
+    Denied::new("NOT_TLS", cause, way)
 }
 
 pub(crate) fn failed_handshake(error: &Error) -> Denied {

@@ -79,11 +79,8 @@ fn path<'a>(chain: &'a [CertificateDer<'_>], roots: &'a [CertificateDer<'_>]) ->
 
 fn key(authority: &X509Certificate<'_>) -> Option<String> {
     let key = authority.public_key();
-    let curve = key
-        .algorithm
-        .parameters
-        .as_ref()
-        .and_then(|any| any.as_oid().ok());
+    let parameters = key.algorithm.parameters.as_ref();
+    let curve = parameters.and_then(|any| any.as_oid().ok());
     let curve = curve.map(|oid| oid.to_id_string());
     let kind = match (&*key.algorithm.algorithm.to_id_string(), curve.as_deref()) {
         ("1.2.840.10045.2.1", Some("1.2.840.10045.3.1.7" | "1.3.132.0.34")) | ("1.3.101.112", _) => {

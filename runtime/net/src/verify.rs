@@ -109,11 +109,8 @@ pub(crate) fn verify(
 ) -> Result<Certificate, Denied> {
     let (Some((first, rest)), Some(authorities)) = (chain.split_first(), authorities) else {
         let way = "give --tls-dir with tls.crt and tls.key (`covenant pki issue ROLE NAME`), or a token";
-        return Err(Denied::new(
-            "NO_CREDENTIALS",
-            "the client showed no certificate and no token",
-            way,
-        ));
+        let cause = "the client showed no certificate and no token";
+        return Err(Denied::new("NO_CREDENTIALS", cause, way));
     };
     let side = server.map_or("client", |_| "server");
     let parsed: Result<Vec<_>, _> = chain.iter().map(|der| Certificate::parse(der)).collect();

@@ -150,11 +150,8 @@ impl Visitor {
         for (hash, was) in &*lock(&self.tokens) {
             let (peer, expires) = trust.access.bearer(hash)?;
             if peer.identities() != was.identities() {
-                return Err(Denied::new(
-                    "TOKEN_REFUSED",
-                    "the roles of a token have changed",
-                    "connect again",
-                ));
+                let cause = "the roles of a token have changed";
+                return Err(Denied::new("TOKEN_REFUSED", cause, "connect again"));
             }
             until = until.min(expires);
         }

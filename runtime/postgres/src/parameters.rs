@@ -77,11 +77,8 @@ impl Parameters {
             all.insert("sslmode".to_owned(), "require".to_owned());
         }
         for (name, source) in variables() {
-            all.extend(
-                variable(source)
-                    .filter(|value| !value.is_empty())
-                    .map(|value| (name.into(), value)),
-            );
+            let given = variable(source).filter(|value| !value.is_empty());
+            all.extend(given.map(|value| (name.into(), value)));
         }
         all.extend(address::settings(address)?.into_iter().map(current_name));
         check_protection(&all)?;

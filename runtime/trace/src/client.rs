@@ -101,11 +101,8 @@ impl Client {
         if self.warned.iter().all(|(said, _)| *said != what) {
             self.warned.push((what, Instant::now()));
             // A collector may quote the key that it refuses.
-            let values = self
-                .headers
-                .as_ref()
-                .values()
-                .filter_map(|value| value.to_str().ok());
+            let values = self.headers.as_ref().values();
+            let values = values.filter_map(|value| value.to_str().ok());
             let keys = values
                 .flat_map(str::split_whitespace)
                 .filter(|word| word.len() >= MIN_KEY_BYTES);

@@ -85,11 +85,8 @@ pub(crate) async fn bind(flag: &str, listen: SocketAddr) -> Result<TcpListener, 
             io::ErrorKind::AddrNotAvailable => (Exit::Usage, "give an address of this machine".to_owned()),
             _ => (Exit::Internal, other),
         };
-        Failure::new(
-            exit,
-            "LISTEN",
-            format!("cannot listen on {listen}: {error}; {way}"),
-        )
+        let why = format!("cannot listen on {listen}: {error}; {way}");
+        Failure::new(exit, "LISTEN", why)
     })
 }
 

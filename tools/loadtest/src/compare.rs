@@ -154,11 +154,8 @@ async fn baseline(options: &Options, log: LogKind, sizes: [Sizes; 2]) -> Result<
 /// The mean payload sizes of two kinds of records in a stopped log.
 fn record_sizes(directory: &str, role: &str, forced: u8, lazy: u8) -> Result<Sizes, Failure> {
     let failed = |error| Failure::internal("RECORD_SIZES", format!("{directory}: {error}"));
-    let opened = Journal::open(
-        std::path::Path::new(directory),
-        covenant_journal::Options::new(role),
-    )
-    .map_err(failed)?;
+    let options = covenant_journal::Options::new(role);
+    let opened = Journal::open(std::path::Path::new(directory), options).map_err(failed)?;
     let mut by_kind = [(0, 0); 256];
     for replayed in opened.replay {
         let replayed = replayed.map_err(failed)?;

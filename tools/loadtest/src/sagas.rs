@@ -153,13 +153,8 @@ async fn accept_all(url: &str) -> Result<(), Failure> {
             answers: Vec::new(),
         }])
         .chain(ReceiverStream::new(later));
-        Ok((
-            sender,
-            ActionServiceClient::new(to)
-                .serve_actions(frames)
-                .await?
-                .into_inner(),
-        ))
+        let stream = ActionServiceClient::new(to).serve_actions(frames).await?;
+        Ok((sender, stream.into_inner()))
     };
     let link = Link::new(url)?.expecting(Role::Coordinator);
     let (sender, mut frames) = link.ask(READ_TIMEOUT, join).await?;

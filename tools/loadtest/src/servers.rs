@@ -170,11 +170,8 @@ impl Servers {
 
     pub(crate) fn spawn_job(&self, name: &str, job: &impl Serialize) -> Result<Child, Failure> {
         let job = serde_json::json!(job).to_string();
-        self.spawn(
-            name,
-            &["bench-child", "--run", name, &job],
-            self.for_callers.clone(),
-        )
+        let args = ["bench-child", "--run", name, &job];
+        self.spawn(name, &args, self.for_callers.clone())
     }
 
     async fn start(&mut self, role: Role, name: &str, arguments: &[&str]) -> Result<String, Failure> {

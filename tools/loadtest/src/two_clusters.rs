@@ -77,12 +77,8 @@ async fn beside_plain(other: Servers, options: &Options) -> Result<([Turns; 2], 
             TURNS.len()
         ));
     }
-    Ok((
-        turns,
-        Object::default()
-            .with("profile", PROFILE)
-            .with("concurrency", options.load.concurrency()),
-    ))
+    let profile = Object::default().with("profile", PROFILE);
+    Ok((turns, profile.with("concurrency", options.load.concurrency())))
 }
 
 /// Compares clear text with mutual TLS, where callers and ledgers have certificates.
@@ -98,11 +94,8 @@ pub async fn measure_tls(options: &Options) -> Result<(Object, Table), Failure> 
 
 /// Compares a log in a directory with a log on this etcd that has an owner and two standbys.
 pub async fn measure_etcd(options: &Options, url: &str) -> Result<(Object, Table), Failure> {
-    let log = format!(
-        "{}/bench-{}",
-        url.trim_end_matches('/'),
-        covenant_client::unix_now()
-    );
+    let now = covenant_client::unix_now();
+    let log = format!("{}/bench-{now}", url.trim_end_matches('/'));
     say(&format!("the keys of {log} will stay in etcd"));
     let ([disk, etcd], report) = beside_plain(Servers::on_etcd(options, &log).await?, options).await?;
     let rows = [("disk", &disk), ("etcd", &etcd)].map(|(log, turns)| {

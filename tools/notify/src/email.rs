@@ -107,11 +107,8 @@ impl Smtp {
 
     /// Gives this host name or IP address in EHLO, instead of the sender's domain.
     pub fn with_hello(self, name: &str) -> Result<Self, String> {
-        let hello = match name
-            .parse()
-            .map(url::Host::Ipv6)
-            .or_else(|_| url::Host::parse(name))
-        {
+        let host = name.parse().map(url::Host::Ipv6);
+        let hello = match host.or_else(|_| url::Host::parse(name)) {
             Ok(url::Host::Domain(name)) => ClientId::Domain(name),
             Ok(url::Host::Ipv4(address)) => ClientId::Ipv4(address),
             Ok(url::Host::Ipv6(address)) => ClientId::Ipv6(address),
@@ -139,11 +136,9 @@ impl Smtp {
                 return Err(Cause::Refused.with(lacks("recipient's")));
             }
         }
-        self.step(
-            Some(Stage::Recipient),
-            connection.command(Rcpt::new(to, Vec::new())),
-        )
-        .await?;
+        let command = Rcpt::new(to, Vec::new());
+        self.step(Some(Stage::Recipient), connection.command(command))
+            .await?;
         self.step(Some(Stage::Data), connection.command(Data)).await?;
         let code = self
             .step(Some(Stage::Text), connection.message(&text))

@@ -89,11 +89,8 @@ impl Recipient {
         }
         parse::transfer_path(account).map_err(|why| about("account", account, &why))?;
         if name.chars().count() > MAX_NAME_CHARS || name.contains(char::is_control) {
-            return Err(about(
-                "name",
-                name,
-                &format!("give at most {MAX_NAME_CHARS} printable characters"),
-            ));
+            let why = format!("give at most {MAX_NAME_CHARS} printable characters");
+            return Err(about("name", name, &why));
         }
         parse::visible(email).map_err(|why| about("e-mail address", email, &why))?;
         if !email.is_empty() && email.parse::<lettre::Address>().is_err() {

@@ -185,12 +185,8 @@ impl Service {
         report.counter("covenant_notify_effects", help, self.effects.load(Relaxed));
         let mut by_channel = |name, help, counter: fn(&Sender) -> &AtomicU64| {
             let senders = self.options.senders.iter();
-            report.counters(
-                name,
-                help,
-                "channel",
-                senders.map(|one| (one.channel, counter(one).load(Relaxed))),
-            );
+            let counts = senders.map(|one| (one.channel, counter(one).load(Relaxed)));
+            report.counters(name, help, "channel", counts);
         };
         by_channel("covenant_notify_attempts", "Attempts to send a message.", |one| {
             &one.attempts

@@ -21,13 +21,9 @@ pub async fn branches(link: &Link, page_size: u32, page_token: &str) -> Result<L
         page_size,
         page_token: page_token.to_owned(),
     };
-    let call = |channel, until| {
-        let request = bounded(request.clone(), until);
-        async move {
-            ParticipantAdminServiceClient::new(channel)
-                .list_branches(request)
-                .await
-        }
+    let call = async |to, until| {
+        let mut stub = ParticipantAdminServiceClient::new(to);
+        stub.list_branches(bounded(request.clone(), until)).await
     };
     Ok(link.ask(READ_TIMEOUT, call).await?.into_inner())
 }
@@ -59,26 +55,18 @@ pub async fn find(link: &Link, is_it: impl Fn(&LocalBranch) -> bool) -> Result<V
 
 /// Decides a branch manually. With `validate_only`, only checks that this is allowed.
 pub async fn resolve(link: &Link, request: &ResolveBranchRequest) -> Result<ResolveBranchResponse, Error> {
-    let call = |channel, until| {
-        let request = bounded(request.clone(), until);
-        async move {
-            ParticipantAdminServiceClient::new(channel)
-                .resolve_branch(request)
-                .await
-        }
+    let call = async |to, until| {
+        let mut stub = ParticipantAdminServiceClient::new(to);
+        stub.resolve_branch(bounded(request.clone(), until)).await
     };
     Ok(link.order(RESOLVE_TIMEOUT, call).await?.into_inner())
 }
 
 /// Forgets a manual decision. With `validate_only`, only checks that this is allowed.
 pub async fn forget(link: &Link, request: &ForgetBranchRequest) -> Result<ForgetBranchResponse, Error> {
-    let call = |channel, until| {
-        let request = bounded(request.clone(), until);
-        async move {
-            ParticipantAdminServiceClient::new(channel)
-                .forget_branch(request)
-                .await
-        }
+    let call = async |to, until| {
+        let mut stub = ParticipantAdminServiceClient::new(to);
+        stub.forget_branch(bounded(request.clone(), until)).await
     };
     Ok(link.order(RESOLVE_TIMEOUT, call).await?.into_inner())
 }

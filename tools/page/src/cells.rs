@@ -60,14 +60,8 @@ pub(crate) fn state(of: &str, word: &str, item: &Value) -> Line {
         "with a manual decision"
     };
     let unknown = (item["outcome_unknown"] == true).then(|| Piece::badge("outcome UNKNOWN", "warn"));
-    [
-        Some(badge),
-        unknown,
-        is_marked.then(|| Piece::Note(mark.to_owned())),
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
+    let note = is_marked.then(|| Piece::Note(mark.to_owned()));
+    [Some(badge), unknown, note].into_iter().flatten().collect()
 }
 
 fn may_hold(branch: &Value) -> bool {

@@ -90,12 +90,8 @@ fn slowest(seen: &v1::DescribeTransactionResponse, one: &v1::Transaction, kind: 
         )
     });
     let last = times.clone().map(|(time, _)| time).max();
-    Vec::from_iter(
-        times
-            .filter(|(time, _)| Some(*time) == last)
-            .map(|(_, name)| name),
-    )
-    .join(", ")
+    let latest = times.filter(|(time, _)| Some(*time) == last);
+    Vec::from_iter(latest.map(|(_, name)| name)).join(", ")
 }
 
 /// The tone and label for a branch's interval after the decision to commit, and whether that interval is still open.
@@ -119,11 +115,8 @@ pub(crate) fn transaction(seen: &v1::DescribeTransactionResponse, one: &v1::Tran
     let (decided, ended) = (at(Decided, ""), at(Ended, ""));
     let is_committing = one.state() == v1::TransactionState::Committing;
     // A restart forgets the moments, but not the time of the decision.
-    let durable = at(Durable, "").or(one
-        .decided
-        .as_ref()
-        .filter(|_| is_committing)
-        .and_then(from_timestamp));
+    let time = one.decided.as_ref().filter(|_| is_committing);
+    let durable = at(Durable, "").or(time.and_then(from_timestamp));
     let committed =
         durable.filter(|_| one.outcome() == v1::Outcome::Committed && (is_committing || ended.is_some()));
     // What is over must not read like something that an operator should look at.
@@ -191,11 +184,8 @@ pub(crate) fn saga(saga: &v1::Saga) -> Block {
         let is_own = |note: &&v1::SagaNote| note.step == number && note.undo == undo;
         let before = saga.history.iter().take_while(|note| !is_own(note)).last();
         let from = before.map_or(saga.started_unix_ms, |note| note.time_unix_ms);
-        let last = saga
-            .history
-            .iter()
-            .filter(is_own)
-            .rfind(|note| note.kind() != SagaNoteKind::TurnedBack);
+        let mut own = saga.history.iter().filter(is_own);
+        let last = own.rfind(|note| note.kind() != SagaNoteKind::TurnedBack);
         let to = Some(last.map_or(from, |note| note.time_unix_ms));
         let (to, tone, what) = match run.state() {
             StepState::Stuck if saga.state() == v1::SagaState::Stuck => (None, "bad", "stuck"),
@@ -212,20 +202,13 @@ pub(crate) fn saga(saga: &v1::Saga) -> Block {
             }
             _ => (None, "busy", "in progress"),
         };
-        Span(
-            from,
-            to,
-            tone,
-            format!("{}{what}", if undo { "compensation " } else { "" }),
-        )
+        let kind = if undo { "compensation " } else { "" };
+        Span(from, to, tone, format!("{kind}{what}"))
     };
     let lanes = (1..).zip(&saga.steps).map(|(number, step)| {
         let runs = [(false, &step.forward), (true, &step.undo)].into_iter();
-        (
-            step.name.clone(),
-            runs.filter_map(|(undo, run)| Some(span(number, undo, run.as_ref()?)))
-                .collect(),
-        )
+        let spans = runs.filter_map(|(undo, run)| Some(span(number, undo, run.as_ref()?)));
+        (step.name.clone(), spans.collect())
     });
     timeline(lanes.collect())
 }

@@ -23,11 +23,8 @@ pub(crate) fn cause(failure: &Failure) -> String {
 
 pub(crate) fn capital(text: &str) -> String {
     let mut rest = text.chars();
-    rest.next()
-        .into_iter()
-        .flat_map(char::to_uppercase)
-        .chain(rest)
-        .collect()
+    let first = rest.next().into_iter().flat_map(char::to_uppercase);
+    first.chain(rest).collect()
 }
 
 #[derive(Clone)]

@@ -66,12 +66,10 @@ pub(crate) fn page() -> Page {
                 let apart =
                     |text: String, item| text.replace(&format!("\n{item}. "), &format!("\n\n{item}. "));
                 let part = (1..10).fold(part.replace("\n* ", "\n\n• "), apart);
-                section.blocks.extend(
-                    part.split("\n\n")
-                        .map(str::trim)
-                        .filter(|text| !text.is_empty())
-                        .map(paragraph),
-                );
+                let texts = part.split("\n\n").map(str::trim);
+                section
+                    .blocks
+                    .extend(texts.filter(|text| !text.is_empty()).map(paragraph));
             }
         }
         page.with(section)

@@ -87,11 +87,8 @@ impl Record {
             }
         }
         let lines = before.trim_start_matches('\u{feff}').lines();
-        text.extend(
-            lines
-                .filter(|line| !line.contains(COMMENT))
-                .flat_map(|line| [line, "\n"]),
-        );
+        let kept = lines.filter(|line| !line.contains(COMMENT));
+        text.extend(kept.flat_map(|line| [line, "\n"]));
         Ok(text)
     }
 

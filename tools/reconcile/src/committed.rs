@@ -148,14 +148,8 @@ impl<'a> Committed<'a> {
                     &[]
                 };
                 let difference = |&(ledger, legs): &(&str, Option<&[Leg]>)| {
-                    let mut one = Difference::missing(
-                        ledger,
-                        id,
-                        view.xid,
-                        legs.map(<[Leg]>::to_vec),
-                        elsewhere,
-                        is_whole,
-                    );
+                    let legs = legs.map(<[Leg]>::to_vec);
+                    let mut one = Difference::missing(ledger, id, view.xid, legs, elsewhere, is_whole);
                     if view
                         .xid
                         .is_some_and(|xid| held.contains(&(ids::from_xid(xid), ledger.to_owned())))

@@ -172,11 +172,8 @@ impl Databases {
         let is_in_the_way = |one: &&Difference| {
             one.transaction_id == id || one.kind == UNAVAILABLE || (one.kind == LOST && is_lost)
         };
-        let first = self
-            .found
-            .iter()
-            .find(is_in_the_way)
-            .filter(|_| self.may_have(id))?;
+        let first = self.found.iter().find(is_in_the_way);
+        let first = first.filter(|_| self.may_have(id))?;
         Some(format!(
             "first settle {} of the database {}",
             first.kind,

@@ -106,11 +106,8 @@ impl Difference {
     /// A ledger applied a transaction that has no commit decision. `releases` free what it has reserved.
     pub(crate) fn not_decided(ledger: &str, effect: &Effect, releases: Vec<Leg>) -> Self {
         let done = listed(&legs::effect_legs(effect));
-        let back = legs::of_sums(
-            by_account(&effect.movements)
-                .into_iter()
-                .map(|(of, sum)| (of, -sum)),
-        );
+        let sums = by_account(&effect.movements).into_iter();
+        let back = legs::of_sums(sums.map(|(of, sum)| (of, -sum)));
         let detail = format!(
             "{ledger} applied this transaction ({done}), but no commit was decided for it: reverse it"
         );

@@ -146,11 +146,8 @@ impl<'a> Comparison<'a> {
         self.counts.events += 1;
         self.check_committed("EVENT_NOT_COMMITTED", &format!("the event {id}"), time, view);
         if self.seen.insert(transaction_of(id), (time, [false; 2])).is_some() {
-            self.found(
-                "EVENT_DOUBLE",
-                &view.transaction_id,
-                format!("{id} is the second {EVENT_TYPE} event of this transaction"),
-            );
+            let why = format!("{id} is the second {EVENT_TYPE} event of this transaction");
+            self.found("EVENT_DOUBLE", &view.transaction_id, why);
         }
     }
 
@@ -197,11 +194,8 @@ impl<'a> Comparison<'a> {
                 let (id, time) = (&view.transaction_id, millis(view.decided));
                 self.counts.transfers += 1;
                 if !self.seen.contains_key(id) && self.is_overdue(time, kept_since) {
-                    self.found(
-                        "EVENT_MISSING",
-                        id,
-                        format!("this transaction committed without a {EVENT_TYPE} event"),
-                    );
+                    let why = format!("this transaction committed without a {EVENT_TYPE} event");
+                    self.found("EVENT_MISSING", id, why);
                 }
                 if time < kept_since && self.seen.len() < MAX_TRANSFERS {
                     // The event has expired, perhaps unread, but its notifications are still expected.
@@ -286,11 +280,8 @@ impl<'a> Comparison<'a> {
                 return;
             }
         };
-        self.found(
-            kind,
-            &view.transaction_id,
-            format!("{what} exists, but its transaction {is}"),
-        );
+        let why = format!("{what} exists, but its transaction {is}");
+        self.found(kind, &view.transaction_id, why);
     }
 
     /// Whether an event or notification from this time must exist. If not, counts the reason.

@@ -76,11 +76,8 @@ pub(crate) fn may_have_expired(since: UnixMillis, known: &View) -> bool {
 
 /// The time since which the coordinator retains all outcomes.
 fn retained(known: &View) -> UnixMillis {
-    known
-        .retained_since
-        .as_ref()
-        .and_then(from_timestamp)
-        .unwrap_or_default()
+    let since = known.retained_since.as_ref();
+    since.and_then(from_timestamp).unwrap_or_default()
 }
 
 /// What a participant must have of a committed transaction.

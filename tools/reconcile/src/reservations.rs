@@ -261,21 +261,15 @@ impl Reservations {
                 asked.push(why_left(client, ledger, open, home, since));
             }
             let reasons = try_join_all(asked).await?;
-            left.extend(
-                some.iter()
-                    .zip(reasons)
-                    .filter_map(|(open, why)| Some((*open, why?))),
-            );
+            let pairs = some.iter().zip(reasons);
+            left.extend(pairs.filter_map(|(open, why)| Some((*open, why?))));
         }
         if left.is_empty() {
             return Ok(Vec::new());
         }
         // A saga may have ended since the first reading. Its release is prepared by then, so a second reading shows it.
-        let still = list(ledger)
-            .await?
-            .unwrap_or_default()
-            .into_iter()
-            .filter(|one| !one.in_use);
+        let listed = list(ledger).await?.unwrap_or_default();
+        let still = listed.into_iter().filter(|one| !one.in_use);
         let still: BTreeSet<_> = still
             .map(|one| (one.account, one.name, one.transaction_id))
             .collect();
@@ -290,11 +284,8 @@ impl Reservations {
             let maker = Some(transaction_id.clone()).filter(|id| !id.is_empty());
             let maker = maker.unwrap_or_else(|| name.clone());
             if still.contains(&(account, name, transaction_id)) {
-                by_maker
-                    .entry(maker)
-                    .or_insert((why, Vec::new()))
-                    .1
-                    .push(open.release());
+                let made = by_maker.entry(maker).or_insert((why, Vec::new()));
+                made.1.push(open.release());
             }
         }
         let found = by_maker.into_iter();

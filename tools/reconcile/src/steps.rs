@@ -57,11 +57,8 @@ impl Known {
         let branch = work?.branches.iter().find(|one| one.participant == ledger)?;
         let mut operation = branch.operation.to_vec();
         if !branch.append_result.is_empty() {
-            let action = self
-                .saga
-                .steps
-                .iter()
-                .find(|one| one.name == branch.append_result)?;
+            let steps = &self.saga.steps;
+            let action = steps.iter().find(|one| one.name == branch.append_result)?;
             let done = action
                 .forward
                 .as_ref()

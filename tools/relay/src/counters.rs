@@ -76,11 +76,8 @@ impl Counters {
             .oldest_unsent
             .map_or(0, |time| unix_now().saturating_sub(time));
         let help = "Age of the oldest event that was read and not acknowledged; 0 if there is none.";
-        report.gauge(
-            "covenant_relay_oldest_unsent_age_seconds",
-            help,
-            age_ms as f64 / 1e3,
-        );
+        let seconds = age_ms as f64 / 1e3;
+        report.gauge("covenant_relay_oldest_unsent_age_seconds", help, seconds);
     }
 }
 

@@ -82,12 +82,8 @@ impl<'a> Letters<'a> {
         if !items.is_empty() {
             // A letter that an operator dropped during its attempt must not be stored again.
             self.list().await?;
-            let kept: HashSet<_> = self
-                .known
-                .iter()
-                .flat_map(|one| &one.event)
-                .map(|event| &event.id)
-                .collect();
+            let events = self.known.iter().flat_map(|one| &one.event);
+            let kept: HashSet<_> = events.map(|event| &event.id).collect();
             items.retain(|item| kept.contains(&item.event.id));
             self.store(&mut items).await?;
         }

@@ -152,11 +152,8 @@ fn failed(status: Status) -> Failure {
         }
         _ => status.message(),
     };
-    Failure::new(
-        refusal(&status).unwrap_or(Exit::Unknown),
-        "BACKUP_FAILED",
-        format!("{why}; no file was created"),
-    )
+    let exit = refusal(&status).unwrap_or(Exit::Unknown);
+    Failure::new(exit, "BACKUP_FAILED", format!("{why}; no file was created"))
 }
 
 pub(crate) fn unwritable(path: &Path, error: &io::Error) -> Failure {

@@ -143,11 +143,8 @@ impl Missing {
 
 /// What the dump of a copy lacks of the backup's.
 pub(crate) fn compare(dump: &Outline, copy: &Outline, database: &str) -> Vec<Missing> {
-    let copies: HashMap<_, _> = copy
-        .objects
-        .iter()
-        .map(|one| ((&one.kind, &one.name), one))
-        .collect();
+    let objects = copy.objects.iter();
+    let copies: HashMap<_, _> = objects.map(|one| ((&one.kind, &one.name), one)).collect();
     let mut others = copies.clone();
     for object in &dump.objects {
         others.remove(&(&object.kind, &object.name));

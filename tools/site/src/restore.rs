@@ -142,13 +142,8 @@ impl Restore<'_> {
         };
         let stop = Stop::on_signal()?;
         let log = backup.restore(directory, mebibytes("of the log read"))?;
-        let site = renew_site(
-            log.open()?,
-            &all.identities(&names),
-            &manifest.barriers(),
-            self.by.clone(),
-        )
-        .await;
+        let identities = all.identities(&names);
+        let site = renew_site(log.open()?, &identities, &manifest.barriers(), self.by.clone()).await;
         let site = site.map_err(|error| Failure::internal("COORDINATOR", error.to_string()))?;
         if !dry_run {
             missing.extend(load_all(targets, &stop).await?);
@@ -182,12 +177,8 @@ impl Checked<'_> {
     fn identities(&self, names: &[Name]) -> BTreeMap<Name, Lineage> {
         let loaded = self.targets.iter().map(|one| one.identity);
         let all = loaded.chain(self.recovered.iter().map(|one| one.identity));
-        BTreeMap::from_iter(
-            names
-                .iter()
-                .cloned()
-                .zip(all.chain(std::iter::repeat(Lineage::NOBODY))),
-        )
+        let identities = all.chain(std::iter::repeat(Lineage::NOBODY));
+        BTreeMap::from_iter(names.iter().cloned().zip(identities))
     }
 
     async fn adopt(&self, site: &Site, names: &[Name]) -> Result<(), Failure> {

@@ -20,12 +20,8 @@ impl Operators {
                 .get_keys(bounded(request.clone(), until))
                 .await
         };
-        or_none(
-            self.link
-                .ask(timeout, call)
-                .await
-                .map(|answer| answer.into_inner().keys),
-        )
+        let answer = self.link.ask(timeout, call).await;
+        or_none(answer.map(|answer| answer.into_inner().keys))
     }
 
     /// What the coordinator and the databases know about a key. A database may take 10 s.

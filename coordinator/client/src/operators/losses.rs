@@ -27,12 +27,8 @@ impl Operators {
         let mut all = Vec::new();
         loop {
             let call = async |to, until| service(to).list_losses(bounded(request.clone(), until)).await;
-            let page = or_none(
-                self.link
-                    .ask(timeout, call)
-                    .await
-                    .map(tonic::Response::into_inner),
-            )?;
+            let answer = self.link.ask(timeout, call).await;
+            let page = or_none(answer.map(tonic::Response::into_inner))?;
             all.extend(page.losses);
             if page.next_page_token.is_empty() {
                 return Ok(all);

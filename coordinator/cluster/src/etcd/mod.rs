@@ -188,11 +188,8 @@ impl Etcd {
             }
         }
         let said = |(at, member): (usize, &Server)| {
-            format!(
-                "{} {}",
-                member.uri,
-                failures.get(&at).map_or("gave no answer", |why| why)
-            )
+            let why = failures.get(&at).map_or("gave no answer", |why| why);
+            format!("{} {why}", member.uri)
         };
         let said: Vec<_> = self.members.iter().enumerate().map(said).collect();
         Err(Error::Unavailable(format!(

@@ -70,12 +70,8 @@ impl Etcd {
         let keys = |offsets: Range<u64>| (self.batch_key(offsets.start), self.batch_key(offsets.end));
         let mut success = Vec::from_iter(request.changes.into_iter().map(change));
         success.extend((request.batch).map(|(offset, batch)| Operation::put(self.batch_key(offset), batch)));
-        success.extend(
-            request
-                .trim
-                .map(keys)
-                .map(|(from, to)| Operation::delete(from, to)),
-        );
+        let trimmed = request.trim.map(keys);
+        success.extend(trimmed.map(|(from, to)| Operation::delete(from, to)));
         success.extend(request.confirms.then(|| delete("unused:")));
         success.extend((request.read_batches.map(keys)).map(|(from, to)| Operation::range(from, to)));
         success.extend(request.read_members.then(|| self.all("member")));

@@ -332,12 +332,10 @@ impl Log {
             .is("state:closed", &seen.closed)
             .is("state:head", &seen.head);
         let request = request.put("state:start", &Start::at(beginning.offset, Some(folded)));
-        self.run(
-            request
-                .put("state:head", &beginning)
-                .put("state:closed", &REWRITING),
-        )
-        .await
+        let request = request
+            .put("state:head", &beginning)
+            .put("state:closed", &REWRITING);
+        self.run(request).await
     }
 
     pub(crate) async fn finish_rewrite(

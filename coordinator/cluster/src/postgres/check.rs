@@ -68,11 +68,8 @@ impl Postgres {
             (!self.texts(ASYNCHRONOUS).await?.is_empty(), asynchronous),
             (is_open, unverified),
         ];
-        Ok(all
-            .into_iter()
-            .filter(|one| one.0)
-            .map(|one| one.1.to_owned())
-            .collect())
+        let chosen = all.into_iter().filter(|one| one.0);
+        Ok(chosen.map(|one| one.1.to_owned()).collect())
     }
 
     /// The size of the log's tables, and the code and message of each problem that needs an operator.

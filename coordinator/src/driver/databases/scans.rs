@@ -46,11 +46,8 @@ impl Driver {
         if self.roster().resource(name).is_some() {
             return Ok(());
         }
-        let has_agent = self
-            .databases
-            .agents
-            .report(name)
-            .is_some_and(|one| ServerKind::of(&one.summary.server) != ServerKind::Resource);
+        let report = self.databases.agents.report(name);
+        let has_agent = report.is_some_and(|one| ServerKind::of(&one.summary.server) != ServerKind::Resource);
         if !has_agent {
             self.databases.agents.check_room(name)?;
             self.step_resource(ResourceEvent::Register(name.clone()));

@@ -56,16 +56,10 @@ impl Driver {
 
     /// From here on Execute is refused. Participants may still join, vote and acknowledge.
     pub(in crate::driver) fn begin_stop(&mut self) {
-        let standby = self
-            .lifecycle
-            .leadership
-            .as_ref()
-            .and_then(|leadership| leadership.member().standbys().into_iter().next());
-        self.lifecycle.successor = self
-            .lifecycle
-            .successor
-            .take()
-            .or(standby.map(|standby| (standby.address, None)));
+        let leadership = self.lifecycle.leadership.as_ref();
+        let standby = leadership.and_then(|leadership| leadership.member().standbys().into_iter().next());
+        let standby = standby.map(|standby| (standby.address, None));
+        self.lifecycle.successor = self.lifecycle.successor.take().or(standby);
         if self.lifecycle.successor.is_some() {
             self.lifecycle.drain = self.lifecycle.drain.min(HAND_OVER_DRAIN);
         }

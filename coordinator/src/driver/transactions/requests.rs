@@ -81,20 +81,13 @@ impl Driver {
             let what = "writes to the log cannot keep up";
             return Err(refusal::exhausted("MAX_BACKLOG_BYTES", bound, what));
         }
-        if let Some(why) = self
-            .lifecycle
-            .leadership
-            .as_ref()
-            .and_then(|leadership| leadership.why_full())
-        {
+        let leadership = self.lifecycle.leadership.as_ref();
+        if let Some(why) = leadership.and_then(|leadership| leadership.why_full()) {
             return Err(refusal::new(tonic::Code::ResourceExhausted, "ETCD_FULL", why));
         }
         if let Some(why) = self.storage.why_gone() {
-            return Err(refusal::new(
-                tonic::Code::ResourceExhausted,
-                "DATA_DIRECTORY_LOST",
-                why,
-            ));
+            let code = tonic::Code::ResourceExhausted;
+            return Err(refusal::new(code, "DATA_DIRECTORY_LOST", why));
         }
         if self.storage.room.is_full() {
             return Err(refusal::disk_full(self.storage.room.path()));

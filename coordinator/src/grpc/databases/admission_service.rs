@@ -107,11 +107,8 @@ impl AdmissionApi {
             return Err(invalid("logs", why));
         }
         let logs: Vec<_> = logs.into_iter().map(remains).collect::<Result<_, _>>()?;
-        let evidence = logs
-            .iter()
-            .zip(given)
-            .map(|((log, _), one)| (*log, evidence(one)))
-            .collect();
+        let pairs = logs.iter().zip(given);
+        let evidence = pairs.map(|((log, _), one)| (*log, evidence(one))).collect();
         let report = LogsReport {
             logs,
             evidence,
@@ -165,11 +162,8 @@ fn evidence(one: LogEvidence) -> Evidence {
 }
 
 fn write(driver: &mut Driver, record: LossRecord) {
-    if let Some(loss) = record
-        .loss
-        .as_ref()
-        .filter(|_| !record.settled && !record.withdrawn)
-    {
+    let is_open = !record.settled && !record.withdrawn;
+    if let Some(loss) = record.loss.as_ref().filter(|_| is_open) {
         match Kind::of(loss) {
             Kind::Replaced(_) => tracing::error!(code = "LOG_REPLACED", "{}", loss.detail),
             Kind::Behind(_) => {

@@ -69,11 +69,8 @@ impl AgentService for AgentApi {
             if let Some(role) = role {
                 driver.databases.agents.note_attesting(&name, role, unix_millis());
             }
-            driver
-                .databases
-                .losses
-                .lost_tail
-                .note_agent(&driver.machine, &name);
+            let lost_tail = &mut driver.databases.losses.lost_tail;
+            lost_tail.note_agent(&driver.machine, &name);
             let is_unchecked = driver.cold_start.is_unchecked();
             driver.cold_start.expect_proofs(&driver.machine, &name);
             let (machine, sessions) = (&driver.machine, &driver.sessions.open);

@@ -143,11 +143,9 @@ impl FailureService for DatabaseApi {
         }
         let note = move |driver: &mut Driver| {
             if driver.roster().is_connected(&name) {
-                driver
-                    .operators
-                    .tally
-                    .failures
-                    .report(&name, &client, &code, tokio::time::Instant::now());
+                let now = tokio::time::Instant::now();
+                let failures = &mut driver.operators.tally.failures;
+                failures.report(&name, &client, &code, now);
             }
             Ok(ReportFailureResponse {})
         };

@@ -56,11 +56,8 @@ impl LossService for LossApi {
         })?;
         let list = move |driver: &mut Driver| {
             let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-            let listed = driver
-                .feed
-                .losses
-                .open_from(from.clone())
-                .take(page::size(page_size) + 1);
+            let open = driver.feed.losses.open_from(from.clone());
+            let listed = open.take(page::size(page_size) + 1);
             let all = listed
                 .cloned()
                 .chain(hazards(&driver.machine).map(|(_, loss)| loss));

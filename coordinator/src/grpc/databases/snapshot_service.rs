@@ -58,11 +58,8 @@ impl SnapshotService for SnapshotApi {
         let by = admin::operator(&admin::actor(&request, &asked.actor)?, &asked.reason)?;
         let (names, limit_ms, id) = (names(&asked.databases)?, limit_ms(asked.max_hold)?, new_span_id());
         let busy = |_| {
-            refusal::new(
-                Code::ResourceExhausted,
-                "HOLD_BUSY",
-                "too many readers are waiting for a hold; try again later",
-            )
+            let why = "too many readers are waiting for a hold; try again later";
+            refusal::new(Code::ResourceExhausted, "HOLD_BUSY", why)
         };
         let _turn = timeout(TURN_TIMEOUT, self.turn(&names)).await.map_err(busy)??;
         let entry = Audited {

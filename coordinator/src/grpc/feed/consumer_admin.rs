@@ -46,12 +46,8 @@ pub(super) fn operate(
     };
     let has_reported = driver.feed.health.reporters().any(|one| one == name);
     let unstored = has_reported.then(Consumer::default);
-    let consumer = driver
-        .feed
-        .consumers
-        .get(name)
-        .or(unstored.as_ref())
-        .ok_or_else(unknown)?;
+    let stored = driver.feed.consumers.get(name);
+    let consumer = stored.or(unstored.as_ref()).ok_or_else(unknown)?;
     let (word, ends) = match command {
         Order::Reset(_) => ("ResetConsumer", Some((Code::Unavailable, "CONSUMER_RESET"))),
         Order::Delete(_) => ("DeleteConsumer", Some((Code::Aborted, "CONSUMER_DELETED"))),

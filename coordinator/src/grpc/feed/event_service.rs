@@ -67,11 +67,8 @@ impl EventService for EventApi {
             check_consumer(&request, &request.get_ref().consumer)?;
         }
         let full = |_| {
-            refusal::exhausted(
-                "MAX_SUBSCRIPTIONS",
-                MAX_SUBSCRIPTIONS,
-                "too many subscribers are reading the feed",
-            )
+            let why = "too many subscribers are reading the feed";
+            refusal::exhausted("MAX_SUBSCRIPTIONS", MAX_SUBSCRIPTIONS, why)
         };
         let place = Arc::clone(&self.streams).try_acquire_owned().map_err(full)?;
         let handle = self.handle.clone();
@@ -133,11 +130,8 @@ impl EventService for EventApi {
         let report = request.into_inner();
         let noted = |driver: &mut Driver| Ok(driver.feed.health.report(report, tokio::time::Instant::now()));
         if !self.handle.call(noted).await? {
-            return Err(refusal::exhausted(
-                "MAX_CONSUMERS",
-                MAX_CONSUMERS,
-                "too many consumers are reporting their status",
-            ));
+            let why = "too many consumers are reporting their status";
+            return Err(refusal::exhausted("MAX_CONSUMERS", MAX_CONSUMERS, why));
         }
         Ok(Response::new(v1::ReportDeliveryResponse {}))
     }
@@ -225,12 +219,8 @@ fn update(
         driver.feed.consumers.admit(consumer, &request.put)?;
     }
     for id in request.delivered {
-        if driver
-            .feed
-            .consumers
-            .get(consumer)
-            .is_some_and(|one| one.letter(&id).is_some())
-        {
+        let known = driver.feed.consumers.get(consumer);
+        if known.is_some_and(|one| one.letter(&id).is_some()) {
             driver
                 .appender()
                 .change_consumer(consumer, Change::Removed(id), None);

@@ -70,11 +70,8 @@ pub(super) fn open(
     place: OwnedSemaphorePermit,
 ) -> Result<Frames, Status> {
     let (name, filter) = (&request.consumer, request.filter.unwrap_or_default());
-    let longest = filter
-        .types
-        .iter()
-        .map(String::len)
-        .fold(filter.subject_prefix.len(), usize::max);
+    let lengths = filter.types.iter().map(String::len);
+    let longest = lengths.fold(filter.subject_prefix.len(), usize::max);
     if filter.types.len() > MAX_FILTER_TYPES || longest > MAX_FILTER_TEXT_BYTES {
         let count = filter.types.len();
         let why = format!(
@@ -138,11 +135,8 @@ impl Subscription {
 
     async fn frame(&mut self) -> Result<SubscribeResponse, Status> {
         let stopped = || {
-            refusal::new(
-                Code::Unavailable,
-                "DRAINING",
-                "the coordinator is shutting down; subscribe again",
-            )
+            let why = "the coordinator is shutting down; subscribe again";
+            refusal::new(Code::Unavailable, "DRAINING", why)
         };
         let position = self.position;
         self.newest

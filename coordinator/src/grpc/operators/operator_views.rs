@@ -340,11 +340,8 @@ pub(super) fn heuristics(
 ) -> Result<v1::ListHeuristicsResponse> {
     let after = page::decode(&request.page_token, page::parse_branch)?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let all = driver
-        .machine
-        .durable_state()
-        .heuristics
-        .range((from, Bound::Unbounded));
+    let durable = driver.machine.durable_state();
+    let all = durable.heuristics.range((from, Bound::Unbounded));
     let (found, next_page_token) = page::take(all, request.page_size, |(key, _)| page::branch_token(key));
     let rows = found.iter().map(|((xid, name), entry)| v1::HeuristicStatus {
         xid: Some(ids::xid(*xid)),
@@ -369,12 +366,8 @@ pub(super) fn quarantined(
     let skip = page::decode(&request.page_token, |token| token.parse().ok())?.unwrap_or(0);
     let durable = driver.machine.durable_state();
     // Corruption in the archive expires by itself and is never dismissed, so it needs no index among the log's records.
-    let archived = driver
-        .transactions
-        .archive
-        .corrupt_items()
-        .shown()
-        .map(|one| (usize::MAX, one));
+    let corrupt = driver.transactions.archive.corrupt_items();
+    let archived = corrupt.shown().map(|one| (usize::MAX, one));
     let all = durable.quarantined.iter().enumerate().chain(archived).skip(skip);
     let token = |_: &_| (skip + page::size(request.page_size)).to_string();
     let (found, next_page_token) = page::take(all, request.page_size, token);
@@ -395,11 +388,8 @@ pub(super) fn quarantined(
 }
 
 fn last_error(driver: &Driver, participant: &Name, since: UnixMillis) -> Option<v1::ParticipantError> {
-    let (at, status) = driver
-        .sessions
-        .errors
-        .get(participant)
-        .filter(|(at, _)| *at >= since)?;
+    let error = driver.sessions.errors.get(participant);
+    let (at, status) = error.filter(|(at, _)| *at >= since)?;
     Some(v1::ParticipantError {
         code: format!("{:?}", status.code()),
         message: cut(status.message()),

@@ -37,12 +37,10 @@ impl ActionService for SagaApi {
         tokio::spawn(async move {
             let visitor = request.extensions().get::<Arc<Visitor>>().cloned();
             let ended = session(&handle, &queue, Peer::of(&request), visitor, request.into_inner()).await;
-            actions::end(
-                &queue,
-                ended
-                    .err()
-                    .unwrap_or_else(|| Status::ok("the service ended the session")),
-            );
+            let status = ended
+                .err()
+                .unwrap_or_else(|| Status::ok("the service ended the session"));
+            actions::end(&queue, status);
         });
         Ok(Response::new(stream))
     }
@@ -59,11 +57,8 @@ impl ActionService for SagaApi {
         let id = key.saga.clone();
         let prepare = move |_: &mut Driver, known: Option<&SagaRecord>| {
             // The machine refuses a key that names no action.
-            if let Some(service) = known
-                .map(covenant_saga::Saga::of)
-                .as_ref()
-                .and_then(|saga| saga.service(&key))
-            {
+            let saga = known.map(covenant_saga::Saga::of);
+            if let Some(service) = saga.as_ref().and_then(|saga| saga.service(&key)) {
                 peer.require_name(Role::Participant, service)?;
             }
             Ok(Prepared(Ask::Complete(key, answer), None))
@@ -106,11 +101,8 @@ impl ActionService for SagaApi {
         let (caller, pending) = Pending::new();
         let deliver = move |driver: &mut Driver| {
             driver.lifecycle.check_not_stopping()?;
-            if let Some(whom) = driver
-                .machine
-                .drained()
-                .find(|whom| whom.is_none_or(|whom| *whom == name))
-            {
+            let mut drained = driver.machine.drained();
+            if let Some(whom) = drained.find(|whom| whom.is_none_or(|whom| *whom == name)) {
                 return Err(refusal::by_machine(Refusal::Drained(whom.cloned())));
             }
             driver
@@ -161,11 +153,8 @@ async fn session(
     let join = |driver: &mut Driver| {
         let known = &driver.sagas.barriers;
         if known.len() >= MAX_SERVICES && !known.contains_key(&hello.name) {
-            return Err(refusal::exhausted(
-                "MAX_SERVICES",
-                MAX_SERVICES,
-                "too many service names are registered",
-            ));
+            let why = "too many service names are registered";
+            return Err(refusal::exhausted("MAX_SERVICES", MAX_SERVICES, why));
         }
         let id = driver.services.join(hello.clone(), queue)?;
         driver.note_barrier(hello.name, hello.barrier);

@@ -37,13 +37,8 @@ impl SagaApi {
     ) -> Rpc<T> {
         let done = self.handle.call(|driver| {
             let answer = work(driver);
-            Ok((
-                answer,
-                driver
-                    .storage
-                    .journal
-                    .wait_durable(driver.sagas.definitions.changed_at),
-            ))
+            let changed_at = driver.sagas.definitions.changed_at;
+            Ok((answer, driver.storage.journal.wait_durable(changed_at)))
         });
         let (answer, durable) = done.await?;
         durable.await;
@@ -163,11 +158,8 @@ fn store(
             known: true,
         });
     }
-    let bytes = stored
-        .all()
-        .chain([&one])
-        .map(|one| one.json.len())
-        .sum::<usize>();
+    let all = stored.all().chain([&one]);
+    let bytes = all.map(|one| one.json.len()).sum::<usize>();
     for (bound, most, value) in [
         ("MAX_STORED_VERSIONS", MAX_STORED_VERSIONS, stored.all().len() + 1),
         ("MAX_ALL_STORED_BYTES", MAX_ALL_STORED_BYTES, bytes),

@@ -219,11 +219,8 @@ async fn has_no_hashed_correction(via: Asker<'_>, source: &Source) -> Answered<(
         };
         // A ledger's name or a hash follows the prefix.
         let word = |one: &HistoryRecord| {
-            one.id[prefix.len()..]
-                .split(':')
-                .next()
-                .unwrap_or_default()
-                .to_owned()
+            let rest = &one.id[prefix.len()..];
+            rest.split(':').next().unwrap_or_default().to_owned()
         };
         let is_hash = |word: &str| word.len() == HASH_DIGITS && word.bytes().all(|c| c.is_ascii_hexdigit());
         if let Some(hashed) = page.iter().find(|one| is_hash(&word(one)) && word(one) != *name) {

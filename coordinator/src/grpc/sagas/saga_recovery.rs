@@ -73,12 +73,8 @@ impl SagaApi {
         saga: &Saga,
         timeout: Duration,
     ) -> Result<Option<Memory>, Status> {
-        let Some(definition) = saga
-            .start()
-            .definition
-            .as_ref()
-            .filter(|_| saga.has_lost_history())
-        else {
+        let stored = saga.start().definition.as_ref();
+        let Some(definition) = stored.filter(|_| saga.has_lost_history()) else {
             return Ok(None);
         };
         let sources = Vec::from_iter(sources(definition));
@@ -103,11 +99,8 @@ impl SagaApi {
         let look = move |driver: &mut Driver| {
             let known = driver.sagas.get(&request.saga_id).map_err(unreadable)?;
             let retained_since = unix_millis().saturating_sub(driver.sagas.config.retention_ms);
-            Ok((
-                known.is_some(),
-                driver.sources(),
-                retained_since.max(driver.sagas.ended.retained_since()),
-            ))
+            let retained_since = retained_since.max(driver.sagas.ended.retained_since());
+            Ok((known.is_some(), driver.sources(), retained_since))
         };
         let (known, everybody, retained_since) = self.handle.call(look).await?;
         if known {

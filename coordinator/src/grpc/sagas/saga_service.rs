@@ -285,19 +285,13 @@ fn check_is_new(driver: &mut Driver, id: &str, created: u64) -> Result<(), Statu
         OutcomeKind::Unknown => convert::transaction(&first).detail,
         _ => format!("the transaction {id}/1/do exists"),
     };
-    Err(refusal::new(
-        Code::FailedPrecondition,
-        "SAGA_MAY_HAVE_RUN",
-        format!("saga {id} may have run before, and is not started: {why}"),
-    ))
+    let why = format!("saga {id} may have run before, and is not started: {why}");
+    Err(refusal::new(Code::FailedPrecondition, "SAGA_MAY_HAVE_RUN", why))
 }
 
 pub(super) fn find(driver: &Driver, id: &str) -> Result<SagaRecord, Status> {
-    driver
-        .sagas
-        .get(id)
-        .map_err(unreadable)?
-        .ok_or_else(|| refused(id, &Refusal::NotFound))
+    let saga = driver.sagas.get(id).map_err(unreadable)?;
+    saga.ok_or_else(|| refused(id, &Refusal::NotFound))
 }
 
 pub(super) fn saga_id(text: &str) -> Result<SagaId, Status> {

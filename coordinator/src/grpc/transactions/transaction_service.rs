@@ -33,11 +33,8 @@ impl TransactionApi {
     async fn get(&self, id: &str, created: Option<Timestamp>) -> Result<Transaction, Status> {
         let (id, created) = (convert::transaction_id(id)?, convert::created(created)?);
         let get = move |driver: &mut Driver| {
-            Ok(convert::with_losses(
-                &driver.get(id, created)?,
-                created,
-                driver.facts().losses,
-            ))
+            let view = driver.get(id, created)?;
+            Ok(convert::with_losses(&view, created, driver.facts().losses))
         };
         self.handle.call(get).await
     }

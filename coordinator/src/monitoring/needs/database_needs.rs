@@ -111,11 +111,8 @@ impl Needs {
         };
         let colon = if one.detail.is_empty() { "" } else { ": " };
         let detail = || {
-            format!(
-                "its branch {} {what}{colon}{}",
-                one.xa_id.escape_debug(),
-                one.detail
-            )
+            let id = one.xa_id.escape_debug();
+            format!("its branch {id} {what}{colon}{}", one.detail)
         };
         self.add_of_database(code, detail, name, &one.transaction_id);
     }

@@ -120,12 +120,8 @@ impl Needs {
 
     fn of_gate(&mut self, gate: &covenant_net::Overview) {
         if let Some(problem) = &gate.problem {
-            self.add(
-                "TLS_FILES",
-                &format!("a changed file is not in use: {problem}"),
-                None,
-                None,
-            );
+            let what = format!("a changed file is not in use: {problem}");
+            self.add("TLS_FILES", &what, None, None);
         }
         for (holder, one) in gate.certificates.iter().filter(|(_, one)| one.expires_soon()) {
             self.add(
@@ -221,11 +217,8 @@ impl Needs {
     }
 
     fn of_sagas(&mut self, driver: &Driver) {
-        let mut stuck = driver
-            .sagas
-            .machine
-            .durable_from("")
-            .filter(|one| one.state() == SagaState::Stuck);
+        let sagas = driver.sagas.machine.durable_from("");
+        let mut stuck = sagas.filter(|one| one.state() == SagaState::Stuck);
         for one in stuck.by_ref().take(MAX_NEEDS) {
             let detail = format!("saga {}: {}", one.saga_id, Saga::of(one).problem().1);
             if let Some(need) = self.list("SAGA_STUCK", &detail, None, None) {
@@ -318,18 +311,11 @@ impl Needs {
             );
             add("UNDECIDABLE", &detail);
         }
-        if let Some(since) = driver
-            .sessions
-            .disconnected
-            .get(name)
-            .filter(|since| is_old(**since))
-        {
+        let disconnected = driver.sessions.disconnected.get(name);
+        if let Some(since) = disconnected.filter(|since| is_old(**since)) {
             // `since` is noted once a second, and an older error is that of an earlier session.
-            let error = driver
-                .sessions
-                .errors
-                .get(name)
-                .filter(|(at, _)| at + 2_000 >= *since);
+            let error = driver.sessions.errors.get(name);
+            let error = error.filter(|(at, _)| at + 2_000 >= *since);
             let cause = error.map_or(String::new(), |(_, status)| {
                 format!(" ({:.256})", status.message())
             });

@@ -29,11 +29,8 @@ pub(super) async fn read(response: &mut Response) -> Result<String, String> {
 fn decode(mut body: Vec<u8>, headers: &HeaderMap) -> Result<String, String> {
     let lines = [CONTENT_ENCODING, TRANSFER_ENCODING].map(|name| headers.get_all(name));
     let lines = lines.iter().flatten().filter_map(|line| line.to_str().ok());
-    let mut codings = Vec::from_iter(
-        lines
-            .flat_map(|line| line.split(','))
-            .map(|one| one.trim().to_lowercase()),
-    );
+    let listed = lines.flat_map(|line| line.split(','));
+    let mut codings = Vec::from_iter(listed.map(|one| one.trim().to_lowercase()));
     codings.retain(|coding| !body.is_empty() && !matches!(&**coding, "" | "identity" | "chunked"));
     let mut is_cut = body.len() > MAX_RESPONSE_BYTES;
     for coding in codings.iter().rev().take(MAX_CODINGS) {

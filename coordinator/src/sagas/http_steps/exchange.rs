@@ -50,21 +50,14 @@ impl Exchange {
             }
             Err(_) => return Answer::NotDone(format!("no token for {name} came in time"), None),
         };
-        if let Some(clash) = request
-            .key_header
-            .as_ref()
-            .filter(|header| headers.contains_key(&**header))
-        {
+        let key_header = request.key_header.as_ref();
+        if let Some(clash) = key_header.filter(|header| headers.contains_key(&**header)) {
             return Answer::Impossible(format!(
                 "its key-header {clash} is also one of the headers of {name}; rename one"
             ));
         }
-        let response = match self
-            .build(request, url, service, permit)
-            .headers(headers.clone())
-            .send()
-            .await
-        {
+        let built = self.build(request, url, service, permit);
+        let response = match built.headers(headers.clone()).send().await {
             Ok(response) => response,
             Err(error) if error.is_builder() => {
                 return Answer::Impossible(format!("the request cannot be made: {}", cause(error)));

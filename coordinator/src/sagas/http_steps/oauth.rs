@@ -110,12 +110,8 @@ impl Tokens {
             .extend_pairs(form)
             .finish();
         let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        let mut response = request
-            .header(ACCEPT, "application/json")
-            .body(form)
-            .send()
-            .await
-            .map_err(cause)?;
+        let request = request.header(ACCEPT, "application/json").body(form);
+        let mut response = request.send().await.map_err(cause)?;
         let (status, retry_after) = (response.status(), retry_after(&response));
         let failed = |why| NoToken { why, retry_after };
         let text = body::read(&mut response).await.map_err(failed)?;

@@ -28,11 +28,8 @@ impl Secrets {
         let (scheme, secret) = value.split_once(' ').unwrap_or(("", value));
         self.0.push(secret.trim().to_owned());
         // No scheme has a digit, so such a word is a part of the secret.
-        self.0.extend(
-            scheme
-                .contains(|c: char| c.is_ascii_digit())
-                .then(|| scheme.to_owned()),
-        );
+        let has_digit = scheme.contains(|c: char| c.is_ascii_digit());
+        self.0.extend(has_digit.then(|| scheme.to_owned()));
         if scheme.eq_ignore_ascii_case("basic")
             && let Ok(login) = BASE64_STANDARD.decode(secret.trim())
             && let Some((user, password)) = String::from_utf8_lossy(&login).split_once(':')
@@ -53,11 +50,8 @@ impl Secrets {
     /// The start of a body on one line, without the secrets.
     pub(super) fn quote(&self, body: &str) -> String {
         let hide = |text: String, secret: &String| text.replace(secret, "***");
-        let text = self
-            .0
-            .iter()
-            .filter(|secret| !secret.is_empty())
-            .fold(body.to_owned(), hide);
+        let secrets = self.0.iter().filter(|secret| !secret.is_empty());
+        let text = secrets.fold(body.to_owned(), hide);
         let text = text.trim_start();
         let text = &text[..text.floor_char_boundary(EXAMINED_BYTES)];
         let readings = readings(text);

@@ -127,11 +127,8 @@ impl OutcomeArchive {
             let outcome = read(&next, index)?;
             self.ids.insert(outcome.transaction_id.as_str().as_bytes(), index);
             self.attempts.insert(outcome.xid, index);
-            archived.add(
-                outcome.retained_by(),
-                outcome.decided,
-                outcome.aborted == Some(AbortReason::Fence),
-            );
+            let is_fence = outcome.aborted == Some(AbortReason::Fence);
+            archived.add(outcome.retained_by(), outcome.decided, is_fence);
             if outcome.aborted.is_some() {
                 self.aborts_at_start.track_archived(&outcome);
             }

@@ -191,24 +191,16 @@ pub(super) async fn privileges(connection: &mut Conn, is_new: bool) -> Result<Ve
         let (lacking, on) = (lacking.join(", "), quoted(&database));
         let what = format!("the user {account} lacks {lacking} on {database}");
         let fix = format!("GRANT {lacking} ON {on}.* TO {grantee}");
-        found.push(Problem::error(
-            "privilege",
-            what,
-            "the agent keeps its tables there",
-            &fix,
-        ));
+        let why = "the agent keeps its tables there";
+        found.push(Problem::error("privilege", what, why, &fix));
     }
     match connection.query_drop("XA RECOVER").await {
         // MySQL reports the missing privilege as an error of the resource manager.
         Err(error) if matches!(code(&error), Some(1227 | 1401)) => {
             let what = format!("the user {account} lacks XA_RECOVER_ADMIN");
             let fix = format!("GRANT XA_RECOVER_ADMIN ON *.* TO {grantee}");
-            found.push(Problem::error(
-                "privilege",
-                what,
-                "the agent must list the prepared transactions",
-                &fix,
-            ));
+            let why = "the agent must list the prepared transactions";
+            found.push(Problem::error("privilege", what, why, &fix));
         }
         listed => listed?,
     }
@@ -244,13 +236,8 @@ pub(crate) async fn rights_on_waits(connection: &mut Conn) -> Result<Vec<Problem
     let (is_mariadb, has_schema): (bool, bool) = about.await?.unwrap_or_default();
     let lacks = |code, what: &str, on: &str, why: &str| {
         let fix = format!("GRANT {what} ON {on} TO {grantee}");
-        Problem::error(
-            code,
-            format!("the user {account} lacks {what} on {on}"),
-            why,
-            &fix,
-        )
-        .warning()
+        let what = format!("the user {account} lacks {what} on {on}");
+        Problem::error(code, what, why, &fix).warning()
     };
     let (mut found, blind) = (Vec::new(), "the agent cannot see who waits for whom");
     if !has(&["PROCESS"]) {
@@ -331,13 +318,8 @@ async fn binlog_effects(connection: &mut Conn) -> Result<Vec<Problem>, Error> {
             "ALTER TABLE {} ADD COLUMN row_id BIGINT NOT NULL AUTO_INCREMENT INVISIBLE PRIMARY KEY",
             quoted(&table)
         );
-        Problem::error(
-            "primary_key",
-            format!("the table {table} has no primary key"),
-            why,
-            &fix,
-        )
-        .warning()
+        let what = format!("the table {table} has no primary key");
+        Problem::error("primary_key", what, why, &fix).warning()
     };
     let mut found = connection.query_map(tables, without_key).await?;
     found.extend(filter(connection).await?);

@@ -49,12 +49,8 @@ async fn lacking<'a>(
 pub(crate) async fn check_sees_all(connection: &mut Conn) -> Result<(), Error> {
     let (account, grantee, database) = names(connection).await?;
     let grants = rows(connection, "SHOW GRANTS").await?.concat();
-    let lacking = lacking(
-        connection,
-        &grants,
-        &["SELECT", "SHOW VIEW", "TRIGGER", "EVENT", "EXECUTE"],
-    )
-    .await?;
+    let needed = ["SELECT", "SHOW VIEW", "TRIGGER", "EVENT", "EXECUTE"];
+    let lacking = lacking(connection, &grants, &needed).await?;
     let hidden = "SELECT IF(VERSION() LIKE '%MariaDB%', 'SELECT ON mysql.proc', 'SHOW_ROUTINE ON *.*') \
         FROM information_schema.routines WHERE routine_schema = DATABASE() AND routine_definition IS NULL LIMIT 1";
     if let Some(right) = connection.query_first::<String, _>(hidden).await? {

@@ -218,11 +218,8 @@ impl Waits {
                     table: unquoted(&table),
                     blockers: Vec::new(),
                 };
-                waiting
-                    .entry(*waiter)
-                    .or_insert_with(new)
-                    .blockers
-                    .push(blocker.clone());
+                let one = waiting.entry(*waiter).or_insert_with(new);
+                one.blockers.push(blocker.clone());
             }
         }
         // A holder matters more than those that queue for the same lock, and only the first blockers are reported.
@@ -304,11 +301,8 @@ impl Waits {
             // MySQL can only cancel whatever a connection is running. Unlike `innodb_trx`, this table is no cache.
             let waits = "SELECT 1 FROM performance_schema.data_lock_waits WHERE requesting_engine_lock_id = ? \
                          AND requesting_engine_transaction_id = ? LIMIT 1";
-            if connection
-                .exec_first::<u8, _, _>(waits, (lock, query))
-                .await?
-                .is_none()
-            {
+            let found = connection.exec_first::<u8, _, _>(waits, (lock, query)).await?;
+            if found.is_none() {
                 return Ok(());
             }
             format!("KILL QUERY {waiter}")

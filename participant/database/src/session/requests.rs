@@ -49,12 +49,8 @@ impl Queue {
         };
         let log = |(_, branches): &(Task, Vec<BranchId>)| branches.first().map(|branch| branch.log);
         let first = log(self.waiting.first().filter(|_| self.under_way < room)?);
-        let count = self
-            .waiting
-            .iter()
-            .take(MAX_BATCH)
-            .take_while(|one| log(one) == first)
-            .count();
+        let next = self.waiting.iter().take(MAX_BATCH);
+        let count = next.take_while(|one| log(one) == first).count();
         self.under_way += 1;
         Some(self.waiting.drain(..count).collect())
     }

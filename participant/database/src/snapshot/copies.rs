@@ -318,11 +318,8 @@ impl Reader {
     /// Names the database in the same way for all URLs that lead to it.
     pub async fn place(&mut self) -> Result<Vec<String>, Error> {
         let postgres = format!("{}, current_database()", crate::postgres::INSTANCE);
-        self.values([
-            &postgres,
-            &format!("{}, @@datadir, DATABASE()", crate::mysql::INSTANCE),
-        ])
-        .await
+        let mysql = format!("{}, @@datadir, DATABASE()", crate::mysql::INSTANCE);
+        self.values([&postgres, &mysql]).await
     }
 
     /// The identity that an [`Adoption`](super::Adoption) will give the database with this seed.

@@ -72,13 +72,8 @@ impl Holder {
         let names = Vec::from_iter(readers.iter().map(|reader| reader.name().to_owned()));
         let open = async |stamps: Vec<Stamp>| {
             // None is cancelled, so that each connection can be used for the next try.
-            let all = join_all(
-                readers
-                    .iter_mut()
-                    .zip(stamps)
-                    .map(|(reader, stamp)| reader.begin(stamp.value)),
-            )
-            .await;
+            let pairs = readers.iter_mut().zip(stamps);
+            let all = join_all(pairs.map(|(reader, stamp)| reader.begin(stamp.value))).await;
             all.into_iter().collect::<Result<(), Error>>()
         };
         Ok(self.during_hold(names, open).await?.0)

@@ -113,11 +113,8 @@ impl Reader {
         let (name, cancel) = (self.name.clone(), self.values(cancel).await?.concat());
         Ok(async move {
             let mut other = Self::connect(&name, database).await?;
-            let cancelled = other
-                .connection
-                .execute(&cancel)
-                .await
-                .map_err(|error| other.failed(error));
+            let cancelled = other.connection.execute(&cancel).await;
+            let cancelled = cancelled.map_err(|error| other.failed(error));
             other.close().await;
             cancelled
         })
@@ -128,11 +125,8 @@ impl Reader {
         if let Connection::MySql(_) = self.connection {
             return Ok(());
         }
-        let tables = self
-            .connection
-            .rows(list)
-            .await
-            .map_err(|error| self.failed(error))?;
+        let tables = self.connection.rows(list).await;
+        let tables = tables.map_err(|error| self.failed(error))?;
         tables.concat().first().map_or(Ok(()), |table| {
             let why = format!("the table {table} was truncated, rewritten or replaced after the snapshot's moment; try again");
             Err(self.failed(crate::Error::Statement(why)))

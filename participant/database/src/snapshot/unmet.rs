@@ -64,11 +64,8 @@ async fn in_postgres(client: &Client, need: &Need) -> Result<Option<String>, Err
             }
         }
         Need::Owner(name) => {
-            let is_member = ask(
-                "SELECT pg_has_role(oid, 'MEMBER') FROM pg_roles WHERE rolname = $1",
-                name,
-            )
-            .await?;
+            let may_give = "SELECT pg_has_role(oid, 'MEMBER') FROM pg_roles WHERE rolname = $1";
+            let is_member = ask(may_give, name).await?;
             (is_member == Some(false)).then(|| format!("the login cannot give objects to {name:?}; restore as a member of that role, or as a superuser"))
         }
         Need::ConstraintsEnabled => {

@@ -230,11 +230,8 @@ impl Backend for PostgresLedger {
         let done = "xid IN (SELECT xid FROM covenant.effect WHERE transaction_id = ANY($1))";
         let rows = query(&connection, &format!("{EFFECT} WHERE {done}"), &[&ids]).await?;
         commit(connection).await?;
-        let effects = rows
-            .iter()
-            .map(effect)
-            .collect::<Result<_, _>>()
-            .map_err(failed)?;
+        let effects = rows.iter().map(effect);
+        let effects = effects.collect::<Result<_, _>>().map_err(failed)?;
         Ok(EffectPage {
             effects,
             ..EffectPage::default()

@@ -140,11 +140,8 @@ impl Drop for Call {
             let (shared, mut work) = (self.shared.clone(), Work::default());
             let _ = work.add_receipt(&self.stamp, receipt);
             runtime.spawn(async move {
-                shared
-                    .settings
-                    .directory
-                    .release(shared.id.as_str(), work.lists())
-                    .await
+                let directory = &shared.settings.directory;
+                directory.release(shared.id.as_str(), work.lists()).await
             });
         }
     }

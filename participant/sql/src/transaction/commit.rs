@@ -247,11 +247,8 @@ async fn execute(ending: &mut Ending, request: &covenant_client::Transaction) ->
         Err(never_sent) => Err(Error::aborted("COORDINATOR_UNREACHABLE", never_sent.to_string())),
     };
     if matches!(result, Err(Error::Unknown { .. })) {
-        shared.state().sent = request
-            .branches
-            .iter()
-            .map(|part| part.participant.clone())
-            .collect();
+        let participants = request.branches.iter().map(|part| part.participant.clone());
+        shared.state().sent = participants.collect();
     }
     result
 }
@@ -296,11 +293,8 @@ fn judge(id: &str, log: Option<Lineage>, outcome: &Outcome) -> Result<Committed,
         let manual = view.branches.iter().filter(|branch| is_manual(branch.heuristic));
         let manual =
             manual.map(|branch| format!("{} has {}", branch.participant, branch.heuristic().as_str_name()));
-        let what = format!(
-            "it is {}, and {}",
-            outcome.word(),
-            Vec::from_iter(manual).join(", ")
-        );
+        let manual = Vec::from_iter(manual).join(", ");
+        let what = format!("it is {}, and {manual}", outcome.word());
         return Err(heuristic(id, &what));
     }
     let is_ours = |view: &View| {

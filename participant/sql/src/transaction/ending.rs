@@ -182,11 +182,8 @@ impl Ending {
     /// Prepares all branches at once, and returns their connections to the pools. After an error, call `roll_back`.
     pub(super) async fn prepare(&mut self) -> Result<(), Error> {
         self.replan().await?;
-        let listed = self
-            .sessions
-            .iter()
-            .filter(|session| session.will_prepare())
-            .count();
+        let preparing = self.sessions.iter().filter(|session| session.will_prepare());
+        let listed = preparing.count();
         self.shared.check_width(listed)?;
         // Execute needs a participant, even if there are only events.
         let needs_one = !self.work.events.is_empty() && !self.work.has_participants() && listed == 0;

@@ -64,14 +64,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let client = args.endpoint.client()?;
     let transaction = correction_transaction(&args.id, &args.participant, &args.legs, "");
     let outcome = tx::unless_interrupted(Stop::on_signal()?, client.execute(&transaction, TIMEOUT)).await?;
-    tx::show(
-        args.output,
-        &outcome,
-        &args.id,
-        Some(transaction.created),
-        &args.endpoint,
-        None,
-    )
-    .await?;
+    let created = Some(transaction.created);
+    tx::show(args.output, &outcome, &args.id, created, &args.endpoint, None).await?;
     Ok(tx::exit(&outcome))
 }

@@ -121,10 +121,6 @@ async fn forget_unjudged(only: Option<String>, args: AdminCommandArgs) -> Result
     } else {
         return Ok(Exit::Negative);
     }
-    args.output.rows(
-        "heuristics",
-        lists::HEURISTICS,
-        all.iter().map(lists::heuristic),
-        "",
-    )
+    let rows = all.iter().map(lists::heuristic);
+    args.output.rows("heuristics", lists::HEURISTICS, rows, "")
 }

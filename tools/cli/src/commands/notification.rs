@@ -194,13 +194,8 @@ async fn change(args: ChangeArgs, verb: &str, to: State) -> Result<Exit, Failure
     let refuse = |why| Err(Failure::new(Exit::WrongState, "NOTIFICATION_STATE", why));
     let mut rows = match filter.state {
         None => {
-            named(
-                &store,
-                &args.events,
-                filter.channel.as_deref().unwrap_or_default(),
-                to,
-            )
-            .await?
+            let channel = filter.channel.as_deref().unwrap_or_default();
+            named(&store, &args.events, channel, to).await?
         }
         Some(state) if state.may_become(to) => store.search(&filter, 0, MAX_CHANGED).await?,
         Some(state) => {

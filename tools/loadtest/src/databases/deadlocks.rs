@@ -74,19 +74,11 @@ pub async fn measure_deadlocks(options: &Options) -> Result<(Object, Table), Fai
         let covenant = application(&server, &coordinator.all[0].url, callers).await?;
         let until = Instant::now() + options.load.duration;
         let caller = |at: u32| {
-            caller(
-                &covenant,
-                format!("{name}-{at}"),
-                options.load.seed + u64::from(at),
-                until,
-            )
+            let seed = options.load.seed + u64::from(at);
+            caller(&covenant, format!("{name}-{at}"), seed, until)
         };
-        let keys = Vec::from_iter(
-            try_join_all((0..callers).map(caller))
-                .await?
-                .into_iter()
-                .flatten(),
-        );
+        let keys = try_join_all((0..callers).map(caller)).await?;
+        let keys = Vec::from_iter(keys.into_iter().flatten());
         let count = |is: fn(&Key) -> bool| keys.iter().filter(|key| is(key)).count() as u64;
         committed += count(|key| key.is_committed);
         sides.push(Side {

@@ -177,16 +177,10 @@ impl Bench<'_> {
         if self.log.is_some() {
             self.spawn(1).await?;
             let is_ready = async || {
-                let status = self
-                    .client()?
-                    .operators()
-                    .status(READ_TIMEOUT, READ_TIMEOUT)
-                    .await?;
-                Ok(status
-                    .needs
-                    .iter()
-                    .all(|need| need.code != "NO_STANDBY")
-                    .then_some(()))
+                let operators = self.client()?.operators();
+                let status = operators.status(READ_TIMEOUT, READ_TIMEOUT).await?;
+                let has_standby = status.needs.iter().all(|need| need.code != "NO_STANDBY");
+                Ok(has_standby.then_some(()))
             };
             poll(MAX_WAIT, is_ready)
                 .await?
@@ -232,12 +226,8 @@ impl Bench<'_> {
     }
 
     async fn application(&self, callers: u32) -> Result<Application, Failure> {
-        Application::connect(
-            DATABASES.map(|name| self.shards.url(name)),
-            &self.endpoint(),
-            callers,
-        )
-        .await
+        let urls = DATABASES.map(|name| self.shards.url(name));
+        Application::connect(urls, &self.endpoint(), callers).await
     }
 
     fn late(&self, what: &str) -> Failure {
@@ -328,15 +318,13 @@ impl Bench<'_> {
             let why = "after the kill, the sums are wrong or a branch stays prepared";
             return Err(Failure::new(Exit::Negative, "MONEY", why));
         }
+        let recovery = if self.log.is_some() {
+            "replaced by a standby"
+        } else {
+            "restarted"
+        };
         Ok(Object::default()
-            .with(
-                "recovery",
-                if self.log.is_some() {
-                    "replaced by a standby"
-                } else {
-                    "restarted"
-                },
-            )
+            .with("recovery", recovery)
             .with("orders_after_ms", orders_after.as_millis() as u64)
             .with("joined_after_ms", joined_after.as_millis() as u64))
     }

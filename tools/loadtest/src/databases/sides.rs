@@ -81,11 +81,8 @@ impl Application {
     async fn update(&self, tx: &Transaction, at: usize, account: i64) -> Result<u64, covenant_sql::Error> {
         let (name, amount) = (DATABASES[at], AMOUNTS[at]);
         if let Pool::MySql(_) = self.pools[at] {
-            return tx
-                .mysql(name)
-                .await?
-                .exec_drop(MARIADB_UPDATE, (amount, account))
-                .await;
+            let mysql = tx.mysql(name).await?;
+            return mysql.exec_drop(MARIADB_UPDATE, (amount, account)).await;
         }
         let connection = tx.postgres(name).await?;
         let statement = connection.prepare_cached(UPDATE).await?;

@@ -132,11 +132,8 @@ async fn read(reading: Reading, endpoint: &str, urls: &[String; 2], time: Durati
                 held => drop(held?),
             }
         } else if let sum @ (..=-1 | 1..) = add_up(&holder, urls).await? {
-            return Err(Failure::new(
-                Exit::Negative,
-                "MONEY",
-                format!("a snapshot adds up to {sum}, and not to 0"),
-            ));
+            let why = format!("a snapshot adds up to {sum}, and not to 0");
+            return Err(Failure::new(Exit::Negative, "MONEY", why));
         }
     }
     Ok(holds)
@@ -145,11 +142,8 @@ async fn read(reading: Reading, endpoint: &str, urls: &[String; 2], time: Durati
 async fn add_up(holder: &Holder, urls: &[String; 2]) -> Result<i64, Failure> {
     let (mut readers, mut sum) = (Vec::new(), 0);
     for (name, url) in DATABASES.iter().zip(urls) {
-        readers.push(
-            Reader::connect(name, &Database::new(url).map_err(failed)?)
-                .await
-                .map_err(failed)?,
-        );
+        let database = Database::new(url).map_err(failed)?;
+        readers.push(Reader::connect(name, &database).await.map_err(failed)?);
     }
     holder.open(&mut readers).await.map_err(failed)?;
     for mut reader in readers {

@@ -41,12 +41,8 @@ impl Stores {
         if let Some(other) = &other {
             let server = mysql::Server::make(other, &directory.path().join("mariadb"), &[&room[0]]);
             let server = server.map_err(mariadb_failed)?;
-            mariadb = Some((
-                create(&server, DATABASES[1], accounts)
-                    .await
-                    .map_err(mariadb_failed)?,
-                server,
-            ));
+            let created = create(&server, DATABASES[1], accounts).await;
+            mariadb = Some((created.map_err(mariadb_failed)?, server));
         }
         Ok(Self {
             versions: (installed.version, other.map(|other| other.version)),

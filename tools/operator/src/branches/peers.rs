@@ -69,11 +69,8 @@ pub(super) async fn self_contained(link: &Link) -> Result<HashSet<Option<Xid>>, 
         } else {
             1
         };
-        *sums
-            .entry(hold.xid)
-            .or_default()
-            .entry(hold.currency)
-            .or_default() += sign * i128::from(hold.amount);
+        let sum = sums.entry(hold.xid).or_default();
+        *sum.entry(hold.currency).or_default() += sign * i128::from(hold.amount);
     }
     sums.retain(|_, sums| sums.values().all(|sum| *sum == 0));
     Ok(sums.into_keys().collect())

@@ -73,17 +73,11 @@ impl Fate {
         let operators = client.operators();
         let found = operators.find_key(key, FIND_TIMEOUT).await?;
         // An application may have put anything into its own table.
-        let mut ids = Vec::from_iter(
-            rows_of(&found)
-                .map(|(_, id)| id.clone())
-                .filter(|id| is_sql_id(id)),
-        );
+        let ids = rows_of(&found).map(|(_, id)| id.clone());
+        let mut ids = Vec::from_iter(ids.filter(|id| is_sql_id(id)));
         let others = found.transaction_ids.iter();
-        ids.extend(
-            others
-                .filter(|id| rows_of(&found).all(|row| row.1 != *id))
-                .cloned(),
-        );
+        let new = others.filter(|id| rows_of(&found).all(|row| row.1 != *id));
+        ids.extend(new.cloned());
         let transactions = operators.find(ids, READ_TIMEOUT).await?;
         let losses = operators.all_losses(READ_TIMEOUT).await?;
         Ok(Self::judge(key, &found, transactions, |id| {

@@ -169,11 +169,8 @@ pub async fn loss_warnings(client: &Client, id: &str) -> Result<Vec<String>, Err
             one.database
         )
     };
-    Ok(all
-        .iter()
-        .filter(|one| one.id == id && !one.hazard)
-        .map(warning)
-        .collect())
+    let own = all.iter().filter(|one| one.id == id && !one.hazard);
+    Ok(own.map(warning).collect())
 }
 
 /// The branches of one transaction in the databases.

@@ -156,10 +156,7 @@ fn hold(account: &str, currency: &str, direction: Direction, amount: i64) -> Obj
 pub fn holds_text(holds: &Value) -> String {
     joined(holds, ", ", |hold| {
         let amount = hold["amount"].as_i64().unwrap_or_default();
-        format!(
-            "{} {amount:+} {}",
-            cell(&hold["account"]),
-            cell(&hold["currency"])
-        )
+        let account = cell(&hold["account"]);
+        format!("{account} {amount:+} {}", cell(&hold["currency"]))
     })
 }

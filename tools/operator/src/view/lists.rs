@@ -88,12 +88,8 @@ pub fn participant(one: &Participant) -> Object {
 
 /// The services that run the actions of sagas; none from an older coordinator.
 pub fn services(status: &GetStatusResponse) -> Vec<Object> {
-    status
-        .sagas
-        .iter()
-        .flat_map(|sagas| &sagas.services)
-        .map(service)
-        .collect()
+    let services = status.sagas.iter().flat_map(|sagas| &sagas.services);
+    services.map(service).collect()
 }
 
 /// A service that runs the actions of sagas.

@@ -174,11 +174,8 @@ impl Graph {
             self.nodes[node].waits.iter().for_each(|wait| kept[*wait] = true);
         }
         let waits = self.waits.into_iter().zip(kept);
-        Self::new(
-            waits
-                .filter_map(|(wait, is_kept)| is_kept.then_some(wait))
-                .collect(),
-        )
+        let kept = waits.filter_map(|(wait, is_kept)| is_kept.then_some(wait));
+        Self::new(kept.collect())
     }
 
     /// The trees: first those of branches in doubt, then cycles, then the head blockers with the most waits.
@@ -313,11 +310,8 @@ impl Graph {
 
     /// The nodes that wait for this one.
     fn awaiting(&self, node: usize) -> Vec<usize> {
-        self.nodes[node]
-            .blocks
-            .iter()
-            .map(|wait| self.waiters[*wait])
-            .collect()
+        let blocked = self.nodes[node].blocks.iter();
+        blocked.map(|wait| self.waiters[*wait]).collect()
     }
 
     /// For each wait, whether it is behind such an owner, directly or through other waits.

@@ -206,11 +206,8 @@ pub fn summary(all: &Waits) -> (&'static str, String) {
     let count = all.graph.waits().len();
     let among = |is_it: &dyn Fn(usize) -> bool| (0..count).filter(|wait| is_it(*wait)).count() as u64;
     let are = |count: u64| {
-        format!(
-            "{} {}",
-            counted(count, "wait"),
-            if count == 1 { "is" } else { "are" }
-        )
+        let verb = if count == 1 { "is" } else { "are" };
+        format!("{} {verb}", counted(count, "wait"))
     };
     let doubted = among(&|wait| all.graph.is_behind_branch_in_doubt(wait));
     match (doubted, among(&|wait| all.graph.is_in_cycle(wait)), count as u64) {
@@ -253,11 +250,8 @@ pub fn gaps(all: &Waits) -> Vec<String> {
             all.listed, all.total
         )
     });
-    troubled
-        .chain(silent)
-        .chain(cut)
-        .map(|gap| escape(&gap))
-        .collect()
+    let gaps = troubled.chain(silent).chain(cut);
+    gaps.map(|gap| escape(&gap)).collect()
 }
 
 /// The drawings for a terminal: the waits, the branches in doubt among their blockers, and the recent deadlocks.

@@ -97,12 +97,8 @@ impl Plans {
     fn find(&self, visit: &Visit, key: &str) -> Result<Rc<Plan>> {
         let is_it = |plan: &&Rc<Plan>| plan.key == key && Rc::ptr_eq(&plan.visit.session, &visit.session);
         let why = "This dry run is no longer kept. The audit shows whether its command was run.";
-        self.0
-            .borrow()
-            .iter()
-            .find(is_it)
-            .cloned()
-            .ok_or(Failure::new(Exit::NotFound, "NOT_FOUND", why))
+        let failure = Failure::new(Exit::NotFound, "NOT_FOUND", why);
+        self.0.borrow().iter().find(is_it).cloned().ok_or(failure)
     }
 
     /// Starts the command. If the form is incomplete, returns it again with an error.
@@ -171,13 +167,8 @@ impl Plans {
 fn question(visit: &Visit, kind: Kind, failure: &Failure) -> Option<Page> {
     let wanted = failure.metadata.get("ask")?;
     let (name, label) = QUESTIONS.into_iter().find(|(name, _)| name == wanted)?;
-    let form = Form::new(
-        "get",
-        "/order",
-        "Show the dry run",
-        [Field::new(name, label).required()],
-    )
-    .filled(&visit.query);
+    let fields = [Field::new(name, label).required()];
+    let form = Form::new("get", "/order", "Show the dry run", fields).filled(&visit.query);
     let known = visit.query.0.iter().filter(|(other, _)| *other != name);
     let form = known.fold(form, |form, (name, value)| form.hidden(name, value));
     let page = Page::new(kind.label).with(Section::new("").text(kind.caution).with(form));
@@ -379,11 +370,8 @@ impl Plan {
                 .verdict("warn", "This command cannot be run now.")
                 .with(Section::new("").links(back));
         }
-        let mut fields = vec![
-            Field::new("reason", "Reason")
-                .hint("It is recorded with your name.")
-                .required(),
-        ];
+        let reason = Field::new("reason", "Reason");
+        let mut fields = vec![reason.hint("It is recorded with your name.").required()];
         if self.kind.name == "saga-done" {
             fields.push(Field::new("evidence", "Evidence that the step was done").required());
             fields.push(Field::new(

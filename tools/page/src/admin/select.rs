@@ -124,13 +124,8 @@ async fn decide(visit: &Visit, decision: v1::Decision) -> Result<(String, Order)
         page_size: 1_000,
         page_token: String::new(),
     };
-    let records = visit
-        .session
-        .client
-        .operators()
-        .quarantined(&request, READ_TIMEOUT)
-        .await?
-        .records;
+    let operators = visit.session.client.operators();
+    let records = operators.quarantined(&request, READ_TIMEOUT).await?.records;
     let id = records
         .iter()
         .filter(|one| one.xid == xid)
@@ -162,12 +157,8 @@ async fn committing(visit: &Visit, order: fn(String) -> Order) -> Result<Vec<Ste
 
 async fn forget(visit: &Visit) -> Result<Vec<Step>> {
     let xid = visit.query.parse("xid", parse::xid)?;
-    let mut all = visit
-        .session
-        .client
-        .operators()
-        .all_heuristics(READ_TIMEOUT)
-        .await?;
+    let operators = visit.session.client.operators();
+    let mut all = operators.all_heuristics(READ_TIMEOUT).await?;
     all.retain(|one| {
         if xid.is_some() {
             one.xid == xid
@@ -268,11 +259,8 @@ async fn at_participant(visit: &Visit, wanted: Option<Action>) -> Result<Vec<Ste
                 .chain(unasked.clone()),
         );
         // A row without an action has a refusal, and is never sent.
-        let call = Call::Branch(
-            link.clone(),
-            row.branch.clone(),
-            row.action.unwrap_or(Action::Forget),
-        );
+        let action = row.action.unwrap_or(Action::Forget);
+        let call = Call::Branch(link.clone(), row.branch.clone(), action);
         Step {
             note: if peers.is_empty() && !is_forget {
                 "Not checked against any peer.".to_owned()
@@ -334,15 +322,13 @@ async fn saga(visit: &Visit, order: Option<SagaOrder>) -> Result<Vec<Step>> {
         let why = "The saga has ended, is already compensating or has passed its pivot, so there is nothing to cancel.";
         return Err(Failure::new(Exit::WrongState, "OTHER_STATE", why));
     }
-    Ok(vec![Step::new(
-        id,
-        order.map_or(Call::CancelSaga, |order| Call::Saga(order, step)),
-        if order.is_some() {
-            seen.etag
-        } else {
-            progress(&seen)
-        },
-    )])
+    let call = order.map_or(Call::CancelSaga, |order| Call::Saga(order, step));
+    let etag = if order.is_some() {
+        seen.etag
+    } else {
+        progress(&seen)
+    };
+    Ok(vec![Step::new(id, call, etag)])
 }
 
 async fn notification(visit: &Visit, to: State) -> Result<Vec<Step>> {

@@ -44,11 +44,8 @@ pub(super) struct Step {
 }
 
 pub(super) fn changed() -> Failure {
-    Failure::new(
-        Exit::WrongState,
-        "OTHER_STATE",
-        "the state has changed since the dry run; check it and try again",
-    )
+    let why = "the state has changed since the dry run; check it and try again";
+    Failure::new(Exit::WrongState, "OTHER_STATE", why)
 }
 
 /// The etag for a cancellation. The saga's own etag changes with every try, faster than a person fills in a form.
@@ -107,13 +104,8 @@ impl Step {
                     request.evidence = field("evidence");
                     request.result = form.map_or("", |form| form.get("result")).to_owned().into();
                 }
-                vec![
-                    client
-                        .sagas()
-                        .resolve(&request, COMMAND_TIMEOUT)
-                        .await?
-                        .consequence,
-                ]
+                let answer = client.sagas().resolve(&request, COMMAND_TIMEOUT).await?;
+                vec![answer.consequence]
             }
             Call::CancelSaga if dry_run => {
                 vec!["The saga compensates the steps that are done, unless its pivot step may already have run.".to_owned()]
@@ -123,13 +115,11 @@ impl Step {
                     return Err(changed());
                 }
                 let reason = format!("{}: {}", terms.actor, terms.reason);
-                vec![
-                    client
-                        .sagas()
-                        .cancel(&self.subject, &reason, COMMAND_TIMEOUT)
-                        .await?
-                        .turned_back,
-                ]
+                let answer = client
+                    .sagas()
+                    .cancel(&self.subject, &reason, COMMAND_TIMEOUT)
+                    .await?;
+                vec![answer.turned_back]
             }
             Call::HandOver(term) => vec![self.hand_over(session, term, terms).await?],
             Call::Transfer(_) | Call::Notification(..) if dry_run => shown,

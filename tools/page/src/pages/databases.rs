@@ -63,11 +63,8 @@ pub(super) fn of_transaction(visit: &Visit, found: &OfTransaction) -> Section {
             row_with(kind, BRANCHES, shown, buttons)
         });
     let waiting = |action| {
-        found
-            .reported
-            .iter()
-            .filter(|one| manual::waits_for(one, action))
-            .count()
+        let reported = found.reported.iter();
+        reported.filter(|one| manual::waits_for(one, action)).count()
     };
     let names = match (waiting(Action::Commit), waiting(Action::Forget)) {
         (2.., _) => "database-commit database-abort",

@@ -66,12 +66,8 @@ async fn read(visit: &Visit, from: Place, count: usize) -> Result<Vec<CommittedE
         start: Some(FeedPlace { place: Some(from) }),
         ..SubscribeRequest::default()
     };
-    let mut subscription = visit
-        .session
-        .client
-        .feed()
-        .subscribe(&request, READ_TIMEOUT)
-        .await?;
+    let feed = visit.session.client.feed();
+    let mut subscription = feed.subscribe(&request, READ_TIMEOUT).await?;
     let mut events = Vec::new();
     loop {
         let frame = tokio::time::timeout(READ_TIMEOUT, subscription.next()).await;
@@ -102,12 +98,8 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
     } else {
         String::new()
     };
-    let find = Form::new(
-        "get",
-        "/event",
-        "Show",
-        [Field::new("id", "Event id, such as T100/1").required()],
-    );
+    let fields = [Field::new("id", "Event id, such as T100/1").required()];
+    let find = Form::new("get", "/event", "Show", fields);
     Ok(Page::new("Events").with(Section::new("").with(find)).with(
         Section::new("")
             .table(rows, "The feed has no events.")
@@ -218,12 +210,8 @@ pub(super) async fn consumers(visit: &Visit) -> Result<Page> {
             let columns = CONSUMERS
                 .iter()
                 .filter(|column| reads_feed || ["name", "dead_letters", "problem"].contains(&column.key));
-            row_with(
-                "",
-                &Vec::from_iter(columns.copied()),
-                consumer(one),
-                reset.and(buttons(visit, more, &about)),
-            )
+            let links = reset.and(buttons(visit, more, &about));
+            row_with("", &Vec::from_iter(columns.copied()), consumer(one), links)
         })
     };
     let count = status.consumers.iter().map(|one| one.dead_letters as usize).sum();

@@ -130,11 +130,8 @@ pub(super) async fn rows<'a>(
             .filter(|_| item["next"] == view::in_doubt::ASK_PARTICIPANT)
             && visit.session.participants.contains_key(&name)
         {
-            *next = Piece::link(
-                format!("Decide it at {name}"),
-                href("/branches", &[("participant", &name)]),
-            )
-            .into();
+            let to = href("/branches", &[("participant", &name)]);
+            *next = Piece::link(format!("Decide it at {name}"), to).into();
         }
         row
     });

@@ -48,11 +48,8 @@ fn cause(need: &Need) -> &str {
 /// A card's title: the code in words. Codes cannot change, so some use an older term than the rest of the page.
 fn title(code: &str) -> String {
     let words = code.to_lowercase().replace('_', " ");
-    capital(
-        &words
-            .replace(" away", " disconnected")
-            .replace("heuristic damage", "heuristic mismatch"),
-    )
+    let words = words.replace(" away", " disconnected");
+    capital(&words.replace("heuristic damage", "heuristic mismatch"))
 }
 
 /// Groups the needs that differ only in their transaction or saga.
@@ -156,21 +153,15 @@ async fn card(visit: &Visit, group: &[&Need], is_detailed: bool) -> Block {
     } else {
         String::new()
     };
-    let title = Vec::from_iter(
-        [&*title, name.1, &times]
-            .into_iter()
-            .filter(|part| !part.is_empty()),
-    );
+    let parts = [&*title, name.1, &times].into_iter();
+    let title = Vec::from_iter(parts.filter(|part| !part.is_empty()));
     let detailed = match is_detailed {
         true => timeout(DETAILS_TIMEOUT, details(visit, group)).await.ok(),
         false => None,
     };
     let mut items = detailed.unwrap_or_else(|| {
-        group
-            .iter()
-            .take(FIRST_FEW)
-            .filter_map(|one| subject(one))
-            .collect()
+        let first = group.iter().take(FIRST_FEW);
+        first.filter_map(|one| subject(one)).collect()
     });
     if count > FIRST_FEW {
         items.push(Line::from(&*format!("and {} more", count - FIRST_FEW)));
@@ -179,13 +170,8 @@ async fn card(visit: &Visit, group: &[&Need], is_detailed: bool) -> Block {
         look(visit, group).map(|to| Piece::link("Show details", to)),
     ));
     let text = Line::from(cause(need)).and(Piece::Note(need.code.clone()));
-    Block::Need(
-        tone,
-        title.join(" · "),
-        text,
-        items,
-        links.and(runbook::link(&need.code)),
-    )
+    let links = links.and(runbook::link(&need.code));
+    Block::Need(tone, title.join(" · "), text, items, links)
 }
 
 /// The cards of the needs that belong on a page.

@@ -130,12 +130,8 @@ fn members(visit: &Visit, status: &GetStatusResponse) -> Vec<Row> {
             } else {
                 ""
             };
-            cells::row_with(
-                "",
-                status::MEMBERS,
-                shown,
-                buttons(visit, command, &[("to", &one.address)]),
-            )
+            let links = buttons(visit, command, &[("to", &one.address)]);
+            cells::row_with("", status::MEMBERS, shown, links)
         });
     rows.collect()
 }
@@ -164,13 +160,8 @@ async fn down(visit: &Visit, failure: &Failure) -> Page {
         ),
     };
     let why = Line::from(advice).and(Piece::Note(cause(failure)));
-    let need = Block::Need(
-        "bad",
-        title.to_owned(),
-        why,
-        Vec::new(),
-        runbook::link(alert).into(),
-    );
+    let links = runbook::link(alert).into();
+    let need = Block::Need("bad", title.to_owned(), why, Vec::new(), links);
     let page = Page::new("Overview").verdict("bad", format!("{title}, so participants keep what they hold."));
     let held = visit.session.participants.keys().map(async |name| {
         let section = Section::new(&format!("First branches at {name}"));
@@ -196,12 +187,8 @@ fn figures(status: &GetStatusResponse, held: u64) -> Block {
     let oldest = view::age_ms(status.oldest_in_doubt).map(|age| format!("the oldest for {}", age_text(age)));
     let unfinished = status.counts.iter().map(|one| one.count).sum();
     let sagas = status.sagas.as_ref().map(|sagas| {
-        tile(
-            "Sagas",
-            sagas.open,
-            &format!("open, {} of them stuck", sagas.stuck),
-            "/sagas",
-        )
+        let detail = format!("open, {} of them stuck", sagas.stuck);
+        tile("Sagas", sagas.open, &detail, "/sagas")
     });
     let mut tiles = vec![
         tile(

@@ -88,11 +88,8 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
     let lists = lists
         .iter()
         .map(|(text, path)| Piece::link(*text, href(path, &about)));
-    let details = facts(
-        "participant",
-        &[&PARTICIPANTS[1..], DETAILS].concat(),
-        participant(&one),
-    );
+    let columns = [&PARTICIPANTS[1..], DETAILS].concat();
+    let details = facts("participant", &columns, participant(&one));
     Ok(Page::new("Participant")
         .about(&one.name)
         .verdict(tone, sentence)
@@ -125,12 +122,8 @@ pub(super) async fn held(visit: &Visit, name: &str, size: u32) -> Result<(Vec<Ro
             ("xid", &view::xid(one.xid).unwrap_or_default()),
         ];
         let shown = at_participant(one, holds.get(at).and_then(Option::as_deref));
-        row_with(
-            "branch",
-            AT_PARTICIPANT,
-            shown,
-            buttons(visit, commands(visit, one), &about),
-        )
+        let links = buttons(visit, commands(visit, one), &about);
+        row_with("branch", AT_PARTICIPANT, shown, links)
     });
     Ok((rows.collect(), page))
 }

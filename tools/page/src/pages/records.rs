@@ -34,12 +34,8 @@ pub(super) async fn heuristics(visit: &Visit) -> Result<Page> {
             ("participant", &*one.participant),
             ("xid", &view::xid(one.xid).unwrap_or_default()),
         ];
-        row_with(
-            "heuristic",
-            lists::HEURISTICS,
-            lists::heuristic(one),
-            buttons(visit, if one.forgetting { "" } else { "forget" }, &about),
-        )
+        let links = buttons(visit, if one.forgetting { "" } else { "forget" }, &about);
+        row_with("heuristic", lists::HEURISTICS, lists::heuristic(one), links)
     });
     let links = visit
         .paging(&next)
@@ -84,12 +80,8 @@ pub(super) async fn quarantine(visit: &Visit) -> Result<Page> {
             (true, None) => "quarantine-commit quarantine-abort dismiss",
         };
         let about = [("xid", &*view::xid(one.xid).unwrap_or_default())];
-        row_with(
-            "record",
-            lists::QUARANTINED,
-            lists::quarantined(one),
-            buttons(visit, commands, &about),
-        )
+        let links = buttons(visit, commands, &about);
+        row_with("record", lists::QUARANTINED, lists::quarantined(one), links)
     });
     let list = Section::new("").text(
         "These log records cannot be read. Any transaction that they may belong to is UNKNOWN until an operator decides it.",
@@ -127,11 +119,8 @@ pub(super) async fn audit(visit: &Visit) -> Result<Page> {
     };
     let first = end.saturating_sub(PAGE_SIZE.into());
     let entries = entries(session, at, first, PAGE_SIZE).await?;
-    let rows = entries
-        .iter()
-        .rev()
-        .filter(|one| one.number < end)
-        .map(|one| row("audit", audit::COLUMNS, audit::EntryView::of(one, "")));
+    let older = entries.iter().rev().filter(|one| one.number < end);
+    let rows = older.map(|one| row("audit", audit::COLUMNS, audit::EntryView::of(one, "")));
     let next = if first > 0 {
         first.to_string()
     } else {

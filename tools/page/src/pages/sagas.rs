@@ -159,12 +159,8 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         .map(|(shown, option)| {
             let command = format!("saga-{}", cell(&json!(shown)["order"]));
             let command = if option.allowed { &command } else { "" };
-            row_with(
-                "",
-                OPTIONS,
-                shown,
-                buttons(visit, command, &[("id", id), ("step", &option.step)]),
-            )
+            let links = buttons(visit, command, &[("id", id), ("step", &option.step)]);
+            row_with("", OPTIONS, shown, links)
         });
     let commands = match one.state() {
         SagaState::Stuck => Section::new("What can be done")

@@ -49,23 +49,16 @@ async fn find(visit: &Visit, state: StateFilter, page_size: u32) -> Result<Trans
     };
     let page = search::transactions(client, request, SEARCH_BUDGET).await?;
     // Check that the participant exists, so that a mistyped name does not look like an empty result.
-    if let Some(name) = visit
-        .query
-        .given("participant")
-        .filter(|_| page.transactions.is_empty())
-    {
+    let named = visit.query.given("participant");
+    if let Some(name) = named.filter(|_| page.transactions.is_empty()) {
         search::participant(client, name).await?;
     }
     Ok(page)
 }
 
 fn key_form(visit: &Visit) -> Section {
-    let form = Form::new(
-        "get",
-        "/transactions",
-        "Find",
-        [Field::new("key", "An application's key (order-17)")],
-    );
+    let fields = [Field::new("key", "An application's key (order-17)")];
+    let form = Form::new("get", "/transactions", "Find", fields);
     Section::new("").with(form.filled(&visit.query))
 }
 
@@ -102,12 +95,8 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
         && !page.next_page_token.is_empty()
         && page.transactions.iter().all(|one| one.transaction_id != id)
     {
-        exact = visit
-            .session
-            .client
-            .operators()
-            .find(vec![id], READ_TIMEOUT)
-            .await?;
+        let operators = visit.session.client.operators();
+        exact = operators.find(vec![id], READ_TIMEOUT).await?;
         exact.retain(|one| one.xid.is_some());
     }
     let mut fields = fields();
@@ -165,12 +154,8 @@ pub(super) fn outlook(one: &View) -> String {
 
 pub(super) async fn one(visit: &Visit) -> Result<Page> {
     let id = visit.query.get("id");
-    let seen = visit
-        .session
-        .client
-        .operators()
-        .describe(id, READ_TIMEOUT)
-        .await?;
+    let operators = visit.session.client.operators();
+    let seen = operators.describe(id, READ_TIMEOUT).await?;
     let one = seen.transaction.clone().unwrap_or_default();
     let shown = transaction::described(&seen, false).0;
     let key = keys::of(&visit.session.client, std::slice::from_ref(&one))
@@ -181,13 +166,8 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
     let found = OfTransaction::read(&visit.session.client, id, &seen).await?;
     let in_databases = databases::of_transaction(visit, &found);
     let lost = loss_warnings(&visit.session.client, id).await?;
-    let page = head(
-        visit,
-        &seen,
-        &one,
-        &item,
-        &[&lost[..], &found.warnings()].concat(),
-    );
+    let warnings = [&lost[..], &found.warnings()].concat();
+    let page = head(visit, &seen, &one, &item, &warnings);
     if one.xid.is_none() {
         return Ok(page.with(in_databases).with(ask_participants(visit)));
     }

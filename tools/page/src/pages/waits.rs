@@ -178,11 +178,8 @@ fn deadlocks(all: &[Deadlock]) -> Section {
     let section = section.text(
         "Each one waited for the next, and the last for the first. The victim's statement was cancelled.",
     );
-    let mut section = all
-        .iter()
-        .take(MAX_DRAWN_DEADLOCKS)
-        .map(cycle)
-        .fold(section, Section::with);
+    let drawn = all.iter().take(MAX_DRAWN_DEADLOCKS).map(cycle);
+    let mut section = drawn.fold(section, Section::with);
     if all.len() > MAX_DRAWN_DEADLOCKS {
         let text = format!(
             "These are the last {MAX_DRAWN_DEADLOCKS} of {}. For all, run ",

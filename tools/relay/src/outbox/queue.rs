@@ -107,11 +107,8 @@ impl QueueSource {
                 let rows = session.query(READ_POSTGRES, &[&passed, &rows, &bytes]).await?;
                 let read = rows.iter().map(|row| {
                     let (seq, id) = (row.get(0), row.get::<_, &str>(1));
-                    (
-                        (seq, id.to_owned()),
-                        entry(seq, id, row.get(2), row.get(3)),
-                        row.get(4),
-                    )
+                    let entry = entry(seq, id, row.get(2), row.get(3));
+                    ((seq, id.to_owned()), entry, row.get(4))
                 });
                 Ok(Some(read.collect()))
             }
@@ -198,11 +195,8 @@ fn entry(seq: i64, id: &str, time_ms: i64, raw: &[u8]) -> Entry {
             ..CommittedEvent::default()
         }),
     };
-    Entry::new(
-        &format!("row-{seq}"),
-        raw,
-        decoded.map_err(|why| format!("{id:?}: {why}")),
-    )
+    let decoded = decoded.map_err(|why| format!("{id:?}: {why}"));
+    Entry::new(&format!("row-{seq}"), raw, decoded)
 }
 
 impl Source for QueueSource {
@@ -229,12 +223,8 @@ impl Source for QueueSource {
         self.batch.clear();
         let mut waiting: HashSet<_> = self.passed.iter().map(|(_, subject)| subject.clone()).collect();
         for (key, entry, is_unlocked) in rows {
-            let subject = entry
-                .event
-                .event
-                .as_ref()
-                .map_or("", |event| &event.subject)
-                .to_owned();
+            let event = entry.event.event.as_ref();
+            let subject = event.map_or("", |event| &event.subject).to_owned();
             if is_unlocked && !waiting.contains(&subject) {
                 self.batch.push((key, subject));
                 entry.add_to(&mut batch);

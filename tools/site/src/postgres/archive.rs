@@ -124,11 +124,8 @@ impl Archive {
                     && object.name.starts_with("DATABASE ");
             match &*object.kind {
                 "database" => {
-                    let name = object
-                        .statement
-                        .trim_start_matches("CREATE")
-                        .split("WITH TEMPLATE = ")
-                        .next();
+                    let rest = object.statement.trim_start_matches("CREATE");
+                    let name = rest.split("WITH TEMPLATE = ").next();
                     original = name.unwrap_or_default().into();
                 }
                 _ if is_setting => {
@@ -168,11 +165,8 @@ fn checks(table: &Object) -> Vec<Object> {
         let (name, _) = line.strip_prefix("    CONSTRAINT ")?.split_once(" CHECK ")?;
         let (quoted, _) = table.statement.split_once(" TABLE ")?.1.split_once(" (\n")?;
         let statement = format!("ALTER TABLE {quoted} ADD {};", line.trim().trim_end_matches(','));
-        Some(Object::new(
-            "check constraint",
-            &format!("{} {}", table.name, name.trim_matches('"')),
-            &statement,
-        ))
+        let name = format!("{} {}", table.name, name.trim_matches('"'));
+        Some(Object::new("check constraint", &name, &statement))
     };
     table.statement.lines().filter_map(check).collect()
 }

@@ -106,11 +106,8 @@ impl Source {
         first: u64,
         mut visit: impl FnMut(EntryView) -> Result<bool, Failure>,
     ) -> Result<(), Failure> {
-        let ledger = self
-            .participant_endpoint
-            .as_deref()
-            .map(participant_link)
-            .transpose()?;
+        let endpoint = self.participant_endpoint.as_deref();
+        let ledger = endpoint.map(participant_link).transpose()?;
         let operators = std::sync::LazyLock::new(|| self.endpoint.client().map(|client| client.operators()));
         // One entry earlier, for its hash.
         let mut request = ListAuditRequest {

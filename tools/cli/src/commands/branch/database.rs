@@ -70,11 +70,8 @@ pub(super) async fn run(target: &Target, selection: &Selection, action: Action) 
         evidence.weigh(row, action, names.as_deref().unwrap_or_default());
     }
     let known = |row: &Row| {
-        Some(format!(
-            "{}: {}",
-            row.branch.transaction_id,
-            evidence.about(&row.branch)?
-        ))
+        let about = evidence.about(&row.branch)?;
+        Some(format!("{}: {about}", row.branch.transaction_id))
     };
     for known in BTreeSet::from_iter(rows.iter().filter_map(known))
         .iter()

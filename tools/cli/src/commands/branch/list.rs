@@ -49,10 +49,7 @@ pub(super) async fn run(Args { id, database, list }: Args) -> Result<Exit, Failu
     database::gaps(&databases).iter().for_each(|gap| say(gap));
     let shown = |one| database::branch(one).with("sql_id", database::sql_id(one, &databases));
     let columns = [BRANCHES, &[column("SQL-ID", "sql_id").wide()]].concat();
-    list.output.rows(
-        "branches",
-        &columns,
-        page.branches.iter().map(shown),
-        &page.next_page_token,
-    )
+    let rows = page.branches.iter().map(shown);
+    list.output
+        .rows("branches", &columns, rows, &page.next_page_token)
 }

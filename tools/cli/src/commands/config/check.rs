@@ -226,11 +226,8 @@ async fn databases(settings: &Settings) -> Vec<(String, Checked)> {
     let mut dump_warnings = BTreeMap::new();
     for (seen, warnings) in all.iter_mut().filter_map(|(_, checked)| checked.as_mut().ok()) {
         let warning = dump_warnings.entry(seen.clone());
-        warnings.extend(
-            warning
-                .or_insert_with(|| covenant_site::dump_warning(seen))
-                .clone(),
-        );
+        let warning = warning.or_insert_with(|| covenant_site::dump_warning(seen));
+        warnings.extend(warning.clone());
         *seen += " is ready";
     }
     all

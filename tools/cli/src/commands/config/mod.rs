@@ -74,12 +74,8 @@ fn show(config: &ConfigArgs, output: Output) -> Result<Exit, Failure> {
     for (key, value) in settings.values()? {
         let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let from = settings.origin(&key);
-        table.row(vec![
-            key.clone(),
-            value,
-            from.to_owned(),
-            Settings::variable(&key),
-        ]);
+        let variable = Settings::variable(&key);
+        table.row(vec![key.clone(), value, from.to_owned(), variable]);
         origin.insert(key, from);
     }
     for name in secrets.keys() {

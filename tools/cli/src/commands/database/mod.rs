@@ -109,11 +109,8 @@ async fn run_agents(args: RunArgs) -> Result<Exit, Failure> {
         covenant_client::Error::Refused(_) => error.into(),
         _ => Failure::usage("COORDINATOR", format!("--coordinator: {error}")),
     })?;
-    let running = Running::new(
-        Route::Remote(link.expecting(Role::Coordinator).into()),
-        agents.clone(),
-        false,
-    );
+    let route = Route::Remote(link.expecting(Role::Coordinator).into());
+    let running = Running::new(route, agents.clone(), false);
     let (change, stop) = (running.plan(addresses.into_iter().collect())?, args.stop.start()?);
     running.apply(change);
     let reloading = running.clone();

@@ -97,12 +97,8 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     };
     let mut cancellers = Vec::new();
     for reader in &mut readers {
-        cancellers.push(
-            reader
-                .canceller(databases.get(reader.name())?)
-                .await
-                .map_err(failed)?,
-        );
+        let database = databases.get(reader.name())?;
+        cancellers.push(reader.canceller(database).await.map_err(failed)?);
     }
     let mut delay = DelayedExit::start()?;
     let results = tokio::select! {
@@ -165,13 +161,8 @@ fn table(answer: &Answer) -> Table {
     let mut table = Table::new(&Vec::from_iter(titles));
     for row in &answer.rows {
         let values = row.iter().map(|value| value.as_deref().unwrap_or("NULL"));
-        table.row(
-            [&*answer.database]
-                .into_iter()
-                .chain(values)
-                .map(str::to_owned)
-                .collect(),
-        );
+        let cells = [&*answer.database].into_iter().chain(values);
+        table.row(cells.map(str::to_owned).collect());
     }
     table
 }

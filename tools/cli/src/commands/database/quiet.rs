@@ -143,11 +143,8 @@ async fn cover_command(quiet: Quiet, command: &mut Command, args: &Args) -> Resu
     let (ended, covered) = tokio::join!(run, cover);
     covered.map_err(not_quiet)?;
     ended.map_err(|why| {
-        Failure::new(
-            Exit::Negative,
-            "COMMAND_FAILED",
-            format!("{program} failed: {why}"),
-        )
+        let why = format!("{program} failed: {why}");
+        Failure::new(Exit::Negative, "COMMAND_FAILED", why)
     })
 }
 

@@ -196,11 +196,8 @@ impl Cluster {
         }
         for database in self.databases {
             let url = database.url("postgres");
-            left.extend(
-                database
-                    .leave()
-                    .map(|server| Left::database("postgres", url, server)),
-            );
+            let server = database.leave();
+            left.extend(server.map(|server| Left::database("postgres", url, server)));
         }
         left.extend(others);
         let sockets = left.iter().filter_map(|one| one.socket.as_ref());

@@ -64,11 +64,8 @@ impl Kind {
 async fn python() -> Result<Command, Failure> {
     let failed = |why: String| Failure::new(Exit::WrongState, "PYTHON", why);
     let here = [std::env::current_exe(), std::env::current_dir()];
-    let repository = here
-        .iter()
-        .flatten()
-        .flat_map(|place| place.ancestors())
-        .find(|place| place.join(ENVIRONMENT).is_file());
+    let mut places = here.iter().flatten().flat_map(|place| place.ancestors());
+    let repository = places.find(|place| place.join(ENVIRONMENT).is_file());
     let Some(repository) = repository else {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let mut candidates = std::env::split_paths(&path).map(|place| place.join("covenant-ledger-python"));

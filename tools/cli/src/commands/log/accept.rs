@@ -100,11 +100,8 @@ pub(super) async fn run(
         answered(&look, link.order(COMMAND_TIMEOUT, call(false))).await?;
     } else {
         say("waiting for the coordinator to take the log");
-        let owner = answered(
-            &look,
-            next_owner(&link, term, link.order(COMMAND_TIMEOUT, call(false))),
-        )
-        .await?;
+        let order = link.order(COMMAND_TIMEOUT, call(false));
+        let owner = answered(&look, next_owner(&link, term, order)).await?;
         owner.map_err(|failure| with_next_step(failure, &look))?;
     }
     let shown = Object::default()

@@ -202,11 +202,8 @@ async fn relocate(
         role: None,
     };
     if !stopped.read(Report::of).await?.may_be_copied() {
-        let mut failure = Failure::new(
-            Exit::Negative,
-            "DATA_DIRECTORY",
-            "the log is corrupt, and was not moved",
-        );
+        let why = "the log is corrupt, and was not moved";
+        let mut failure = Failure::new(Exit::Negative, "DATA_DIRECTORY", why);
         failure.next = vec![format!(
             "covenant log verify {}",
             option("--data-dir", &directory.to_string_lossy())
@@ -267,11 +264,8 @@ async fn step<T: Send + 'static>(
     )
     .await;
     ended.and_then(Result::ok).ok_or_else(|| {
-        Failure::new(
-            Exit::Unknown,
-            INTERRUPTED,
-            "the copy was interrupted; run the same command again",
-        )
+        let why = "the copy was interrupted; run the same command again";
+        Failure::new(Exit::Unknown, INTERRUPTED, why)
     })
 }
 

@@ -111,13 +111,8 @@ impl RecordView {
             .filter(|_| role == Role::Coordinator)
             .and_then(|one| {
                 let xid = one.head.xid.as_ref().map(Xid::from_bytes);
-                record::decode(
-                    one.head.kind,
-                    xid,
-                    one.head.transaction_id.as_deref(),
-                    &one.payload,
-                )
-                .ok()
+                let id = one.head.transaction_id.as_deref();
+                record::decode(one.head.kind, xid, id, &one.payload).ok()
             });
         let (lsn, byte) = match place {
             Place::Checkpoint => (None, None),

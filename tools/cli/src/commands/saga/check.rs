@@ -174,12 +174,8 @@ fn drawing(steps: &[SagaStep]) -> Table {
         } else {
             ""
         };
-        table.row(vec![
-            format!("{node} {} {}{pivot}", index + 1, step.name),
-            forward,
-            undo,
-            fails,
-        ]);
+        let name = format!("{node} {} {}{pivot}", index + 1, step.name);
+        table.row(vec![name, forward, undo, fails]);
         if next.is_some_and(|next| next.kind() == StepKind::MustSucceed && next.kind != step.kind) {
             table.row(line("|== no way back =="));
         } else if is_stage_end {

@@ -214,17 +214,10 @@ impl Step {
         owner: &str,
         payloads: Payloads<'_>,
     ) -> Result<SagaStep, String> {
-        let kind = step_kind(
-            before.map(SagaStep::kind),
-            self.pivot,
-            self.must_succeed,
-            self.undo.as_ref(),
-        )?;
-        let undo = self
-            .undo
-            .and_then(|undo| undo.0)
-            .map(|undo| undo.build(payloads))
-            .transpose();
+        let before = before.map(SagaStep::kind);
+        let kind = step_kind(before, self.pivot, self.must_succeed, self.undo.as_ref())?;
+        let undo = self.undo.and_then(|undo| undo.0);
+        let undo = undo.map(|undo| undo.build(payloads)).transpose();
         Ok(SagaStep {
             name: self.name,
             kind: kind.into(),

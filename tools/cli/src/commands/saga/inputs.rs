@@ -114,11 +114,8 @@ pub(super) fn scope(
     }
     let (mut values, mut missing) = (BTreeMap::new(), Vec::new());
     for (name, declared) in inputs.iter().flatten() {
-        let default = declared
-            .default
-            .as_ref()
-            .map(|json| as_written(source, name, json))
-            .transpose()?;
+        let default = declared.default.as_ref();
+        let default = default.map(|json| as_written(source, name, json)).transpose()?;
         let Some(text) = given.get(name).copied().or(default.as_ref()) else {
             missing.push(format!("--set {name}=VALUE"));
             continue;

@@ -27,12 +27,8 @@ pub(crate) struct GetArgs {
 }
 
 pub(super) async fn get(args: GetArgs) -> Result<Exit, Failure> {
-    let (saga, _) = args
-        .endpoint
-        .client()?
-        .sagas()
-        .get(&args.id, READ_TIMEOUT)
-        .await?;
+    let client = args.endpoint.client()?;
+    let (saga, _) = client.sagas().get(&args.id, READ_TIMEOUT).await?;
     let exit = view::show(args.output, &saga)?;
     if saga.state() == SagaState::Stuck {
         let words = format!("resolve COMMAND --reason TEXT --etag {}", saga.etag);

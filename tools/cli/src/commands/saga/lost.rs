@@ -122,11 +122,8 @@ fn steps_text(records: &Value) -> String {
     let step = |record: &Value| {
         let id = record["id"].as_str().unwrap_or_default();
         let step = Key::parse(id).map_or(id, |key| &id[key.saga.len() + 1..]);
-        format!(
-            "{step} {} at {}",
-            cell(&record["state"]),
-            cell(&record["participant"])
-        )
+        let state = cell(&record["state"]);
+        format!("{step} {state} at {}", cell(&record["participant"]))
     };
     Vec::from_iter(records.as_array().into_iter().flatten().map(step)).join(", ")
 }

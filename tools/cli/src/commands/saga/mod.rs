@@ -91,9 +91,6 @@ fn saga_id(text: &str) -> Result<String, String> {
 /// `covenant saga WORDS` with its last argument, as a shell reads it.
 fn command(words: &str, last: &str, endpoint: &EndpointArgs) -> String {
     let dashes = if last.starts_with('-') { "-- " } else { "" };
-    format!(
-        "covenant saga {words}{} {dashes}{}",
-        endpoint.to_option(),
-        quoted(last)
-    )
+    let option = endpoint.to_option();
+    format!("covenant saga {words}{option} {dashes}{}", quoted(last))
 }

@@ -66,11 +66,8 @@ pub(super) fn check(source: &str) -> Result<(), String> {
                     None
                 };
                 if let Some(why) = why {
-                    return Err(format!(
-                        "line {}: {:?} {why}",
-                        span.start.line(),
-                        format!("{text:.64}")
-                    ));
+                    let line = span.start.line();
+                    return Err(format!("line {line}: {:?} {why}", format!("{text:.64}")));
                 }
                 level.key = is_key.then(|| (text.to_string(), end));
             }

@@ -98,11 +98,8 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let (mut rows, mut lost, mut exit) = (Vec::new(), Vec::new(), Exit::Done);
     for (id, request) in requests {
         progress.show(&format!("{} of {} sagas looked up", rows.len(), args.files.len()));
-        let (result, what) = match sagas
-            .recover(&request, COMMAND_TIMEOUT)
-            .await
-            .map_err(Failure::from)
-        {
+        let recovered = sagas.recover(&request, COMMAND_TIMEOUT).await;
+        let (result, what) = match recovered.map_err(Failure::from) {
             Ok(RecoverSagaResponse { known: true, .. }) => {
                 ("KNOWN", "the coordinator already has this saga".to_owned())
             }
@@ -126,12 +123,8 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             }
             Err(failure) => return Err(failure),
         };
-        rows.push(
-            Object::default()
-                .with("saga_id", id)
-                .with("result", result)
-                .with("what", what),
-        );
+        let row = Object::default().with("saga_id", id);
+        rows.push(row.with("result", result).with("what", what));
     }
     drop(progress);
     if !confirm.dry_run && !lost.is_empty() {
@@ -144,11 +137,8 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         }
         for mut request in lost {
             request.validate_only = false;
-            answered(
-                &command("get", &request.saga_id, endpoint),
-                sagas.recover(&request, COMMAND_TIMEOUT),
-            )
-            .await?;
+            let look = command("get", &request.saga_id, endpoint);
+            answered(&look, sagas.recover(&request, COMMAND_TIMEOUT)).await?;
         }
         say(&format!(
             "next: covenant saga resolve resume --all --reason TEXT{}",

@@ -137,11 +137,8 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             continue;
         }
         let answer = answer.map_err(|error| with_next_step(error.into(), &look(id)))?;
-        request.etag = answer
-            .saga
-            .as_ref()
-            .map(|saga| saga.etag.clone())
-            .unwrap_or_default();
+        let etag = answer.saga.as_ref().map(|saga| saga.etag.clone());
+        request.etag = etag.unwrap_or_default();
         request.validate_only = false;
         question.push(format!("{id}: {}", answer.consequence));
         orders.push((request, answer));

@@ -120,11 +120,8 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             .into_iter()
             .filter_map(|(is_given, flag)| is_given.then_some(flag)),
     );
-    let again = format!(
-        "start --id={} --created {created}{flags}{}",
-        quoted(&id),
-        args.set.to_options()
-    );
+    let options = args.set.to_options();
+    let again = format!("start --id={} --created {created}{flags}{options}", quoted(&id));
     let again = command(&again, &args.file, &args.endpoint);
     let started = source.start(&sagas, &again).await;
     let saga = started.map_err(|mut failure| {
@@ -148,11 +145,8 @@ async fn wait(args: &Args, sagas: &Sagas, mut saga: Saga, stop: Stop) -> Result<
     let (id, progress) = (saga.saga_id.clone(), Progress::default());
     let settled = follow(sagas, &id, true, |change| {
         saga = change;
-        let note = saga
-            .history
-            .last()
-            .map_or("", |note| &note.text)
-            .replace(char::is_control, " ");
+        let note = saga.history.last().map_or("", |note| &note.text);
+        let note = note.replace(char::is_control, " ");
         progress.show(&format!("{} {note:.64}", covenant_saga::word(saga.state())));
         is_settled(&saga).then_some(())
     });
@@ -195,11 +189,8 @@ pub(crate) struct CancelArgs {
 pub(super) async fn cancel(CancelArgs { reason, args, .. }: CancelArgs) -> Result<Exit, Failure> {
     let sagas = args.endpoint.client()?.sagas();
     let look = command("get", &args.id, &args.endpoint);
-    let saga = answered(
-        &look,
-        sagas.cancel(&args.id, &reason.unwrap_or_default(), COMMAND_TIMEOUT),
-    )
-    .await?;
+    let reason = reason.unwrap_or_default();
+    let saga = answered(&look, sagas.cancel(&args.id, &reason, COMMAND_TIMEOUT)).await?;
     Ok(match view::show(args.output, &saga)? {
         Exit::Negative => Exit::Done,
         other => other,

@@ -63,11 +63,8 @@ pub(super) async fn get(args: GetArgs) -> Result<Exit, Failure> {
     {
         for wait in &described.waits {
             if let Some(holds) = held(wait) {
-                say(&format!(
-                    "{} may still hold {}",
-                    wait.participant,
-                    holds_text(&holds)
-                ));
+                let held = holds_text(&holds);
+                say(&format!("{} may still hold {held}", wait.participant));
             }
         }
     }
@@ -140,11 +137,8 @@ pub(super) async fn show(args: ShowArgs) -> Result<Exit, Failure> {
     let id = id.or(args.id).unwrap_or_default();
     let mut answer = client.operators().describe(&id, READ_TIMEOUT).await?;
     let in_databases = OfTransaction::read(&client, &id, &answer).await?;
-    let is_known = by_key.is_some()
-        || answer
-            .transaction
-            .as_ref()
-            .is_some_and(|known| known.xid.is_some());
+    let known = answer.transaction.as_ref();
+    let is_known = by_key.is_some() || known.is_some_and(|known| known.xid.is_some());
     if let Some(unrecorded) = by_key.filter(|one| one.xid.is_none()) {
         answer.transaction = Some(unrecorded);
     }

@@ -120,11 +120,8 @@ impl SendArgs {
             trace: self.traceparent.clone(),
         };
         let stop = Stop::on_signal()?;
-        say(&format!(
-            "transaction {}, created {}",
-            quoted(&id),
-            time_text(created)
-        ));
+        let time = time_text(created);
+        say(&format!("transaction {}, created {time}", quoted(&id)));
         let timeout = self.timeout.saturating_add(Duration::from_millis(GRACE_MS));
         let executed = client.execute_with_events(&transaction, events, timeout);
         let outcome = match unless_interrupted(stop, executed).await {

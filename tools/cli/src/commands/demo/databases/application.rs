@@ -138,12 +138,8 @@ impl Application {
 
     async fn work(&self, tx: Transaction, item: &str) -> Result<i64, NotPlaced> {
         let insert = "INSERT INTO orders (item) VALUES ($1) RETURNING id";
-        let id: i64 = tx
-            .postgres(ORDERS)
-            .await?
-            .query_one(insert, &[&item])
-            .await?
-            .get(0);
+        let orders = tx.postgres(ORDERS).await?;
+        let id: i64 = orders.query_one(insert, &[&item]).await?.get(0);
         let taken = if self.has_mysql {
             let take = "UPDATE stock SET n = n - 1 WHERE item = ? AND n > 0";
             tx.mysql(STOCK).await?.exec_drop(take, (item,)).await?

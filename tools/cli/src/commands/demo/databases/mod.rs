@@ -90,11 +90,8 @@ In the root of the repository, and in a virtual environment, place an order from
   pip install './participant/python[postgres,mysql]'
   python examples/python/order.py"
     );
-    cluster.keep_with(
-        stores.leave(),
-        &commands,
-        "COVENANT_ENDPOINT COORDINATOR_URL ORDERS_URL STOCK_URL COVENANT_DATABASES",
-    )
+    let variables = "COVENANT_ENDPOINT COORDINATOR_URL ORDERS_URL STOCK_URL COVENANT_DATABASES";
+    cluster.keep_with(stores.leave(), &commands, variables)
 }
 
 impl Story<'_> {

@@ -150,11 +150,8 @@ impl Stores {
     /// Leaves the servers running.
     pub(super) fn leave(self) -> Vec<Left> {
         let [orders, stock] = self.urls();
-        let postgres = self
-            .postgres
-            .leave()
-            .ok()
-            .map(|left| Left::database("postgres", orders, left));
+        let left = self.postgres.leave().ok();
+        let postgres = left.map(|left| Left::database("postgres", orders, left));
         let mysql = self.mysql.and_then(|server| server.leave().ok());
         let mysql = mysql.map(|left| Left::database("mysql", stock, left));
         postgres.into_iter().chain(mysql).collect()
