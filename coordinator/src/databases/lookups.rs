@@ -48,14 +48,12 @@ impl Lookups {
         let lookup = Some(Lookup { number, ..lookup });
         self.takers.remove(&database);
         self.added += 1;
-        self.waiting.insert(
-            (database, self.added),
-            Waiting {
-                number,
-                lookup,
-                asker,
-            },
-        );
+        let waiting = Waiting {
+            number,
+            lookup,
+            asker,
+        };
+        self.waiting.insert((database, self.added), waiting);
         Ok(answer)
     }
 

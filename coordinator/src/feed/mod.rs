@@ -139,13 +139,11 @@ impl Feed {
         let first_position = self.last_position + 1;
         self.last_position += added.iter().map(|one| one.events.len() as u64).sum::<u64>();
         self.journal.use_feed();
-        let commit = Appended::Commit(
-            Arc::clone(outcome),
-            CommitEvents {
-                first_position,
-                added,
-            },
-        );
+        let positions = CommitEvents {
+            first_position,
+            added,
+        };
+        let commit = Appended::Commit(Arc::clone(outcome), positions);
         match self.appended.push_back_mut((lsn, commit)) {
             (_, Appended::Commit(_, events)) => Some(events),
             (_, Appended::Consumer(_)) => None,

@@ -152,15 +152,13 @@ impl Services {
         queue.lock().greets = true;
         queue.lock().wake();
         self.last_number += 1;
-        self.sessions.insert(
-            self.last_number,
-            Session {
-                hello,
-                queue,
-                unanswered: BTreeMap::new(),
-                bytes: 0,
-            },
-        );
+        let session = Session {
+            hello,
+            queue,
+            unanswered: BTreeMap::new(),
+            bytes: 0,
+        };
+        self.sessions.insert(self.last_number, session);
         Ok(self.last_number)
     }
 

@@ -206,14 +206,11 @@ impl Sagas {
             push(records, &record, false);
         }
         if let retained_since_unix_ms @ 1.. = self.ended.retained_since() {
-            push(
-                records,
-                &SagaRecord {
-                    retained_since_unix_ms,
-                    ..SagaRecord::default()
-                },
-                false,
-            );
+            let record = SagaRecord {
+                retained_since_unix_ms,
+                ..SagaRecord::default()
+            };
+            push(records, &record, false);
         }
         for (name, barrier) in self.barriers.clone() {
             push_barrier(records, name, barrier);
@@ -260,12 +257,9 @@ pub(crate) fn push(records: &mut Records, record: &SagaRecord, force: bool) {
 
 pub(crate) fn push_barrier(records: &mut Records, name: String, barrier: String) {
     let start = ServiceHello { name, barrier }.encode_to_vec().into();
-    push(
-        records,
-        &SagaRecord {
-            start,
-            ..SagaRecord::default()
-        },
-        true,
-    );
+    let record = SagaRecord {
+        start,
+        ..SagaRecord::default()
+    };
+    push(records, &record, true);
 }

@@ -26,11 +26,19 @@ pub(crate) enum Connection {
 }
 
 impl Connection {
+    pub(crate) fn postgres(connection: postgres::Connection) -> Self {
+        Self::Postgres(Box::new(connection))
+    }
     /// What the names of the agent's tables begin with.
     pub(crate) fn prefix(&self) -> &'static str {
+        self.either("covenant_agent.", "covenant_")
+    }
+
+    /// The one of two texts that is for this kind of server.
+    pub(crate) fn either<'a>(&self, postgres: &'a str, mysql: &'a str) -> &'a str {
         match self {
-            Self::Postgres(_) => "covenant_agent.",
-            Self::MySql(_) => "covenant_",
+            Self::Postgres(_) => postgres,
+            Self::MySql(_) => mysql,
         }
     }
 
@@ -105,26 +113,17 @@ impl Connection {
 
     /// The server and its version, and the database's identity.
     pub(crate) async fn describe(&mut self) -> Result<Vec<Vec<String>>, Error> {
-        match self {
-            Self::Postgres(_) => self.rows(postgres::DESCRIBE).await,
-            Self::MySql(_) => self.rows(mysql::DESCRIBE).await,
-        }
+        self.rows(self.either(postgres::DESCRIBE, mysql::DESCRIBE)).await
     }
 
     /// Names the running server. A replica has the same rows as its primary, and another name.
     pub(crate) async fn instance(&mut self) -> Result<Instance, Error> {
-        match self {
-            Self::Postgres(_) => self.rows(postgres::INSTANCE).await,
-            Self::MySql(_) => self.rows(mysql::INSTANCE).await,
-        }
+        self.rows(self.either(postgres::INSTANCE, mysql::INSTANCE)).await
     }
 
     /// What the server calls this database.
     pub(crate) async fn place(&mut self) -> Result<String, Error> {
-        let read = match self {
-            Self::Postgres(_) => "SELECT current_database()",
-            Self::MySql(_) => "SELECT DATABASE()",
-        };
+        let read = self.either("SELECT current_database()", "SELECT DATABASE()");
         Ok(self.rows(read).await?.concat().concat())
     }
 

@@ -185,10 +185,7 @@ impl Database {
     /// not get another identity.
     pub(crate) async fn open(&self, create: Option<Duration>) -> Result<Option<Connection>, Error> {
         Ok(match &self.kind {
-            Kind::Postgres(server) => in_time(server.open(create))
-                .await?
-                .map(Box::new)
-                .map(Connection::Postgres),
+            Kind::Postgres(server) => in_time(server.open(create)).await?.map(Connection::postgres),
             Kind::MySql(address) => in_time(mysql::open(address, create.is_some()))
                 .await?
                 .map(Connection::MySql),
@@ -205,9 +202,7 @@ impl Database {
     /// Opens a connection for a login that may be unable to write.
     pub(crate) async fn connect_to_read(&self) -> Result<Connection, Error> {
         match &self.kind {
-            Kind::Postgres(server) => Ok(Connection::Postgres(
-                in_time(server.connect_to_read()).await?.into(),
-            )),
+            Kind::Postgres(server) => in_time(server.connect_to_read()).await.map(Connection::postgres),
             Kind::MySql(_) => self.connect().await,
         }
     }
@@ -215,9 +210,7 @@ impl Database {
     /// Opens a connection for one short statement, without the agent's settings.
     pub(crate) async fn connect_as_is(&self) -> Result<Connection, Error> {
         match &self.kind {
-            Kind::Postgres(server) => Ok(Connection::Postgres(
-                in_time(server.connect_as_is()).await?.into(),
-            )),
+            Kind::Postgres(server) => in_time(server.connect_as_is()).await.map(Connection::postgres),
             Kind::MySql(_) => self.connect().await,
         }
     }
@@ -225,7 +218,7 @@ impl Database {
     /// Opens a further connection.
     pub(crate) async fn connect(&self) -> Result<Connection, Error> {
         match &self.kind {
-            Kind::Postgres(server) => Ok(Connection::Postgres(in_time(server.connect()).await?.into())),
+            Kind::Postgres(server) => in_time(server.connect()).await.map(Connection::postgres),
             Kind::MySql(address) => in_time(address.connect()).await.map(Connection::MySql),
         }
     }

@@ -42,10 +42,7 @@ pub(crate) fn read_row(row: &[String], prefix: &str) -> Result<Row, Error> {
 
 /// The words that make an insertion of marks update the row if it exists.
 pub(crate) fn or_else(connection: &Connection) -> &'static str {
-    match connection {
-        Connection::Postgres(_) => "ON CONFLICT (tag, log) DO UPDATE SET",
-        Connection::MySql(_) => "ON DUPLICATE KEY UPDATE",
-    }
+    connection.either("ON CONFLICT (tag, log) DO UPDATE SET", "ON DUPLICATE KEY UPDATE")
 }
 
 /// Reads the server's name and the database's identity.

@@ -218,8 +218,11 @@ fn withdrawn(record: &LossRecord) -> LossRecord {
 impl OtherLogs {
     /// Takes the report of an agent before 0.1.5, which has only [`LogsReport::logs`] and [`LogsReport::is_first`].
     pub fn note(&mut self, database: &Name, logs: Vec<(Lineage, Remains)>, is_first: bool) {
-        let mut report = LogsReport::default();
-        (report.logs, report.is_first) = (logs, is_first);
+        let report = LogsReport {
+            logs,
+            is_first,
+            ..LogsReport::default()
+        };
         self.take(database, report);
     }
 

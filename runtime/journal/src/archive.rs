@@ -42,12 +42,10 @@ impl ChunkKey for BlockKey {
     fn parse(key: &Key) -> Option<(Self, u16)> {
         let (first, rest) = key.as_bytes().split_first_chunk::<8>()?;
         let part: [u8; 2] = rest.try_into().ok()?;
-        Some((
-            Self {
-                first: u64::from_be_bytes(*first),
-            },
-            u16::from_be_bytes(part),
-        ))
+        let key = Self {
+            first: u64::from_be_bytes(*first),
+        };
+        Some((key, u16::from_be_bytes(part)))
     }
 }
 

@@ -217,12 +217,10 @@ fn put_items(
             break;
         }
         bytes += block.len();
-        blocks.push((
-            BlockKey {
-                first: first + taken as u64,
-            },
-            block,
-        ));
+        let key = BlockKey {
+            first: first + taken as u64,
+        };
+        blocks.push((key, block));
         taken += count;
     }
     let mut batch = Batch::new();

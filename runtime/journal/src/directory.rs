@@ -277,13 +277,11 @@ fn any_format(path: &Path) -> Result<Option<Format>, Error> {
 /// [`Error::Io`].
 pub fn set_role(path: &Path, role: &str) -> Result<(), Error> {
     let format = format_number(path)?;
-    write_format(
-        path,
-        &Format {
-            format,
-            ..Format::ready(role)
-        },
-    )
+    let next = Format {
+        format,
+        ..Format::ready(role)
+    };
+    write_format(path, &next)
 }
 
 pub(crate) fn format_number(path: &Path) -> Result<u32, Error> {
@@ -314,13 +312,11 @@ fn write_format(path: &Path, format: &Format) -> Result<(), Error> {
 /// Marks the directory as being created, and removes what an interrupted creation left.
 fn begin_making(path: &Path, role: &str) -> Result<Format, Error> {
     let ready = Format::ready(role);
-    write_format(
-        path,
-        &Format {
-            making: true,
-            ..ready.clone()
-        },
-    )?;
+    let next = Format {
+        making: true,
+        ..ready.clone()
+    };
+    write_format(path, &next)?;
     for name in [LOG_FILE, CONF, BEGUN, END] {
         remove_if_there(&path.join(name), |path| fs::remove_file(path))?;
     }

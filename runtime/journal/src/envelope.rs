@@ -304,14 +304,12 @@ fn decode_head(bytes: &[u8]) -> Result<(Head, Body), &'static str> {
         payload_len: u32::from_le_bytes(payload_len) as usize,
         payload_crc: read_u32(&crcs[CRC_BYTES..]),
     };
-    Ok((
-        Head {
-            kind,
-            xid,
-            transaction_id,
-        },
-        body,
-    ))
+    let head = Head {
+        kind,
+        xid,
+        transaction_id,
+    };
+    Ok((head, body))
 }
 
 /// The little-endian number in the first four bytes; 0 where there are fewer.

@@ -78,16 +78,11 @@ impl SagaApi {
             return Ok(None);
         };
         let sources = Vec::from_iter(sources(definition));
-        history_queries::recall(
-            Asker {
-                handle: &self.handle,
-                timeout,
-            },
-            id,
-            &sources,
-        )
-        .await
-        .map(Some)
+        let asker = Asker {
+            handle: &self.handle,
+            timeout,
+        };
+        history_queries::recall(asker, id, &sources).await.map(Some)
     }
 
     pub(super) async fn recover(&self, request: RecoverSagaRequest) -> Result<RecoverSagaResponse, Status> {

@@ -83,6 +83,10 @@ impl Waits {
         })
     }
 
+    fn either(&self, mariadb: &'static str, mysql: &'static str) -> &'static str {
+        if self.is_mariadb { mariadb } else { mysql }
+    }
+
     fn server_time(&self, at: Instant) -> u64 {
         let (then, read) = self.clock;
         then + at.saturating_duration_since(read).as_millis() as u64
@@ -204,11 +208,7 @@ impl Waits {
         if waiters.is_empty() {
             return Ok((waiting, connections));
         }
-        let edges = connection.query(if self.is_mariadb {
-            MARIADB_EDGES
-        } else {
-            MYSQL_EDGES
-        });
+        let edges = connection.query(self.either(MARIADB_EDGES, MYSQL_EDGES));
         let edges: Vec<(String, String, String, String)> = unless_denied(edges.await)?.unwrap_or_default();
         for (key, lock, blocker, table) in edges {
             for waiter in waiters.get(&key).into_iter().flatten() {
@@ -243,11 +243,7 @@ impl Waits {
     async fn waiters(&mut self, connection: &mut Conn) -> Result<HashMap<String, Vec<u64>>, Error> {
         let slot = (self.server_time(Instant::now()) + 1) / SLOT_MS;
         let label = format!("SELECT /* covenant slot {slot} */");
-        let key = if self.is_mariadb {
-            "trx_requested_lock_id"
-        } else {
-            "trx_id"
-        };
+        let key = self.either("trx_requested_lock_id", "trx_id");
         // Only a started transaction is listed, together with its query.
         let start = "START TRANSACTION WITH CONSISTENT SNAPSHOT; SELECT FLOOR(UNIX_TIMESTAMP(NOW(3)) * 1000)";
         let mut started = connection.query_iter(start).await?;

@@ -108,17 +108,17 @@ fn literal(connection: &Connection, key: &str) -> String {
 
 /// Each key has a statement of its own, so that none waits for the lock on another key.
 async fn correct_keys(connection: &mut Connection, lookup: &TakeLookupResponse) -> Result<(), Error> {
-    let (prefix, is_postgres) = (connection.prefix(), matches!(connection, Connection::Postgres(_)));
+    let prefix = connection.prefix();
     let literals = |UsedKey { key, transaction_id }: &UsedKey| {
         xa::first_run(transaction_id)?;
         Some((literal(connection, key), format!("'{transaction_id}'")))
     };
     let [insert, delete] =
         [&lookup.insert, &lookup.delete].map(|all| Vec::from_iter(all.iter().filter_map(literals)));
-    let keep = match is_postgres {
-        true => "ON CONFLICT DO NOTHING",
-        false => "ON DUPLICATE KEY UPDATE transaction_id = transaction_id",
-    };
+    let keep = connection.either(
+        "ON CONFLICT DO NOTHING",
+        "ON DUPLICATE KEY UPDATE transaction_id = transaction_id",
+    );
     for (key, id) in insert {
         let insert = format!("INSERT INTO {prefix}key VALUES ({key}, {id}, DEFAULT) {keep}");
         connection.rows(&insert).await?;

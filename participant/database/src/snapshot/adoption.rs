@@ -54,10 +54,7 @@ impl Adoption {
         let (seed, log, Floor { counter, seq }) = (self.seed, format!("{:032x}", self.former.0), self.mark);
         let (prefix, except) = (connection.prefix(), format!("AND bits <> {}", self.stamp));
         let except = if is_recovered { &*except } else { "" };
-        let identity = match connection {
-            Connection::Postgres(_) => "identity",
-            Connection::MySql(_) => "seed",
-        };
+        let identity = connection.either("identity", "seed");
         // Without their times, no other log is taken for a lost one (A23). The proofs would never be deleted (A10).
         let statements = format!(
             "UPDATE {prefix}identity SET {identity} = '{seed:032x}'; \

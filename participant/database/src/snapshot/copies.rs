@@ -149,10 +149,7 @@ pub struct Contents {
 
 impl Reader {
     pub(super) async fn values(&mut self, [postgres, mysql]: Both<'_>) -> Result<Vec<String>, Error> {
-        let sql = match self.connection {
-            Connection::Postgres(_) => postgres,
-            Connection::MySql(_) => mysql,
-        };
+        let sql = self.connection.either(postgres, mysql);
         let rows = self.connection.rows_within(CATALOG_TIMEOUT, sql).await;
         Ok(rows.map_err(|error| self.failed(error))?.concat())
     }

@@ -136,10 +136,7 @@ impl Marker {
             (connection.execute(&format!("SELECT pg_create_restore_point('{name}')"))).await?;
         }
         let position = position::read(connection).await?;
-        let ask = match connection {
-            Connection::Postgres(_) => POSTGRES_NOW,
-            Connection::MySql(_) => MYSQL_NOW,
-        };
+        let ask = connection.either(POSTGRES_NOW, MYSQL_NOW);
         let mut now = read_time(connection, ask).await?;
         let time_ms = (now / 1_000 + 1) * 1_000;
         // Some tools stop before the second that they are given, and some after it.

@@ -119,13 +119,11 @@ pub(super) fn given(arguments: &[String], variable: &str) -> Result<Vec<(String,
             )));
         }
         let url = Some(url.to_owned());
-        all.push((
-            name.to_owned(),
-            Address {
-                url,
-                ..Address::default()
-            },
-        ));
+        let address = Address {
+            url,
+            ..Address::default()
+        };
+        all.push((name.to_owned(), address));
     }
     Ok(all)
 }

@@ -81,13 +81,11 @@ fn show(config: &ConfigArgs, output: Output) -> Result<Exit, Failure> {
     for name in secrets.keys() {
         table.row(["(secret)", MASK, "environment", name].map(String::from).to_vec());
     }
-    output.one(
-        &Shown {
-            config,
-            origin,
-            secrets,
-        },
-        |_| vec![table],
-    )?;
+    let shown = Shown {
+        config,
+        origin,
+        secrets,
+    };
+    output.one(&shown, |_| vec![table])?;
     Ok(Exit::Done)
 }
