@@ -19,7 +19,8 @@ use crate::{Database, Error};
 
 pub(crate) struct OtherLogs {
     pub(crate) logs: Vec<OtherLog>,
-    /// One for each of the logs, in their order.
+    /// For each log, in their order: the databases with which this one has shared its commits, and whether it is
+    /// *closed*, that is, replaced with all its losses settled.
     pub(crate) evidence: Vec<LogEvidence>,
 }
 
@@ -46,7 +47,7 @@ impl Database {
     }
 }
 
-/// Reads the marks of the most recent other logs.
+/// Reads the marks of the most recent other logs. A second row has the time of each, in the column `log_position`.
 async fn marks(connection: &mut Connection, database: &Database, tables: Tables) -> Result<OtherLogs, Error> {
     let (prefix, tag, clock, own) = (connection.prefix(), tables.tag, tables.clock_tag(), tables.log.0);
     let read = format!(
@@ -138,7 +139,10 @@ pub(crate) async fn report_again(
     let mut open =
         Vec::from_iter(open.filter_map(|(one, _)| Some((ids::from_lineage(one.log?), stored(one)))));
     // The next thorough sweep tries again.
-    let closed = agent.coordinator.compare_logs(tables.log, logs, evidence, false);
+    let is_first = false;
+    let closed = agent
+        .coordinator
+        .compare_logs(tables.log, logs, evidence, is_first);
     let closed = closed.await.ok().flatten().unwrap_or_default().closed;
     open.retain(|(log, _)| closed.contains(&ids::lineage(*log)));
     Ok(open)

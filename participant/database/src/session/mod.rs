@@ -68,10 +68,11 @@ enum Done {
     Answered(Task, Result<Answer, Error>),
     /// A lane's statement, the time that it took, and the answers to its tasks in their order.
     Batch(Lane, Duration, Vec<Task>, Result<Vec<Answer>, Error>),
-    /// A commit or a rollback.
+    /// A commit or a rollback, and whether its branches are certainly no longer prepared.
     Finished(Task, Result<Finished<Answer>, Error>),
-    /// The proofs that no caller waits for are read now.
+    /// It is time to read the proof rows of the commits whose applications have had their answer already.
     ProofsDue,
+    /// What a sweep, the regular look for overdue branches, has read.
     Scanned(Result<Scan, Error>),
     /// When the question was sent, and its answer.
     Log(Instant, Result<Log, Error>),
@@ -87,30 +88,36 @@ enum Done {
 
 struct Session<'a> {
     machine: Agent,
+    /// The connections, through which it makes all requests.
     work: &'a Work<'a>,
     /// The logs from whose backups the coordinator's was restored. Their branches are this agent's too.
     former: Vec<Lineage>,
-    /// The logs of a site that this one is a copy of. Their branches are never touched.
+    /// The logs of another installation, if this one was restored as its copy. That may still run, so its branches are
+    /// never touched.
     originals: Vec<Lineage>,
+    /// Tells operators what the database holds, and what is wrong.
     reporter: &'a mut Reporter,
     pace: Pace,
     running: FuturesUnordered<BoxFuture<'a, Done>>,
+    /// A queue for each [`Lane`], a kind of request that one statement can answer for many tasks.
     lanes: [Queue; 3],
-    /// The highest mark that a job wants stored before it acknowledges its commit.
+    /// The place in the order of attempts that the database must store before the waiting commits are acknowledged.
     to_promise: Floor,
+    /// The commits and rollbacks that are under way.
     commits: Commits,
+    /// Decides when a vote may rely on the application's word that its branch is prepared, and so needs no query.
     attestations: Attestations,
-    /// The attempt whose vote needs no query, because the library's word was accepted. It is set only during its
-    /// PREPARE.
+    /// The attempt for which that word was accepted. It is set only while the machine takes its PREPARE.
     attested: Option<Xid>,
-    /// The branches that each undecided attempt's PREPARE has named, and whether its caller wants an early answer. An
-    /// attempt has one operation, so its COMMIT record has the same list.
+    /// The branches that each undecided attempt's PREPARE has named, and whether the application may be answered before
+    /// their proofs are read. The attempt's COMMIT record has the same list.
     lists: BTreeMap<Xid, (Vec<BranchId>, bool)>,
     /// The attempts whose list is being fetched from their COMMIT record.
     fetching: BTreeSet<Xid>,
     unsent: Vec<v1::ParticipantMessage>,
     /// The highest record number of its log that the coordinator has sent.
     position: Lsn,
+    /// What the sweeps have read so far.
     sweeps: Sweeps,
     /// Whether a sweep is waiting for the coordinator's clock. No other begins meanwhile.
     is_asking_for_log: bool,
