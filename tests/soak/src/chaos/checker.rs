@@ -11,7 +11,7 @@ use super::history::{
     ACCOUNTS, Asked, Ends, History, Manner, OPENING, Said, When, account_name, ledger_name, place, xid_text,
 };
 use super::nodes::CHECKPOINT_RECORDS;
-use super::orders::{ESCROW, Order, Stage, run_of};
+use super::orders::{ESCROW, ESCROW_OPENING, Order, Stage, run_of};
 use super::{feed, order_checks};
 use covenant_tests::checks;
 use covenant_tests::transfer::Place;
@@ -193,7 +193,7 @@ fn answers(asked: &[Asked]) -> Vec<Check> {
 
 /// Checks the claims that need no history.
 pub(super) fn left_behind(ledgers: usize, ends: &Ends) -> Vec<Check> {
-    let opened = (ledgers * ACCOUNTS) as i128 * i128::from(OPENING);
+    let opened = ledgers as i128 * i128::from(ACCOUNTS as i64 * OPENING + ESCROW_OPENING);
     let money = checks::s14_conservation(&ends.world, opened);
     let quiet =
         (!ends.world.ledgers.is_empty()).then(|| (&ends.world.transactions, checks::quiet(&ends.world)));
@@ -277,7 +277,7 @@ fn balances(history: &History, ledgers: usize, ends: &Ends) -> Check {
     let (mut check, mut due) = (Check::new("balances"), BTreeMap::new());
     for ledger in 0..ledgers {
         due.extend((0..ACCOUNTS).map(|account| (place(ledger, account), OPENING)));
-        due.insert(Place::new(&ledger_name(ledger), ESCROW), 0);
+        due.insert(Place::new(&ledger_name(ledger), ESCROW), ESCROW_OPENING);
     }
     for one in &history.asked {
         if let Some(Said::Committed(_)) = one.told() {

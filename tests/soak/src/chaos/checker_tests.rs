@@ -11,7 +11,7 @@ use super::history::{
     ACCOUNTS, Answer, Asked, Ends, History, LogSize, Manner, Move, OPENING, Said, When, account_name,
     ledger_name, place, xid_text,
 };
-use super::orders::{ESCROW, Obstacle, Order, Seen, Stage};
+use super::orders::{ESCROW, ESCROW_OPENING, Obstacle, Order, Seen, Stage};
 use covenant_tests::snapshot::{LedgerView, Snapshot};
 
 const XID: Xid = Xid {
@@ -57,7 +57,7 @@ fn ledger(index: usize, account: usize, amount: i64) -> LedgerView {
         posted,
         ..Account::default()
     };
-    let opened = ACCOUNTS as i64 * OPENING;
+    let opened = ACCOUNTS as i64 * OPENING + ESCROW_OPENING;
     let mut accounts = vec![
         with("@clearing:THB".into(), -amount),
         with("@opening:THB".into(), -opened),
@@ -66,7 +66,7 @@ fn ledger(index: usize, account: usize, amount: i64) -> LedgerView {
         let has = if one == account { OPENING + amount } else { OPENING };
         with(account_name(one), has)
     }));
-    accounts.push(with(ESCROW.into(), 0));
+    accounts.push(with(ESCROW.into(), ESCROW_OPENING));
     let entry = |account: &str, amount: i64| Entry {
         transaction_id: "T1".into(),
         xid: Some(XID),

@@ -15,7 +15,7 @@ use super::bookings::SERVICE;
 use super::history::{ACCOUNTS, OPENING, account_name, ledger_name};
 use super::lines::Lines;
 use super::options::Options;
-use super::orders::ESCROW;
+use super::orders::{ESCROW, ESCROW_OPENING};
 use super::plan::{Line, Who};
 use super::replicas::Replicas;
 use covenant_tests::binary::this_program;
@@ -256,7 +256,7 @@ impl Nodes {
             for account in 0..ACCOUNTS {
                 launch = launch.open(&format!("{}={OPENING}:{CURRENCY}", account_name(account)));
             }
-            let launch = launch.open(&format!("{ESCROW}=0:{CURRENCY}"));
+            let launch = launch.open(&format!("{ESCROW}={ESCROW_OPENING}:{CURRENCY}"));
             let mut node = Node::new(&name, clock, disk, launch, directory)?;
             (node.kept, node.database) = (kept, database);
             nodes.participants.push(node);

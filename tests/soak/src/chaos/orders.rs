@@ -21,9 +21,12 @@ use covenant_tests::faults::clock::now_ns;
 use covenant_tests::faults::dice::Dice;
 use covenant_tests::transfer::{Place, leg};
 
-/// The account that keeps an order's money between its first step and its pivot. Nothing else uses it, so an undo
-/// always finds the money there.
+/// The account that keeps an order's money between its first step and its pivot.
 pub const ESCROW: &str = "escrow";
+
+/// Its opening balance in chaos. Until a ledger learns that a try was aborted, that try and its retry both hold the
+/// order's money. Without a surplus, another order's undo would be refused meanwhile, and rightly be STUCK (G5).
+pub const ESCROW_OPENING: i64 = 1_000_000;
 
 /// The number of the step that books, in an order that has one.
 pub const BOOKING_STEP: u32 = 2;
