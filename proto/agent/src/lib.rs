@@ -25,7 +25,6 @@ extern crate alloc;
 
 pub mod attestation;
 mod branch;
-mod deprecated;
 mod event;
 mod fencing;
 pub mod inventory;

@@ -17,7 +17,22 @@ use covenant_rules::{Floor, Lineage, Lsn, Name, UnixMillis};
 use crate::commits::{Missing, last_acknowledged};
 use crate::kind::Kind;
 use crate::list::{Losses, MAX_LOSSES, place};
-use crate::machine::Report;
+
+/// An agent's inventory, with the commits that it names.
+pub struct Report {
+    /// The database's identity.
+    pub identity: Lineage,
+    /// The low-water mark that it has stored for this log.
+    pub low_water: Floor,
+    /// The highest position of this log that it has stored. The higher it is, the newer is this copy.
+    pub position: Lsn,
+    /// The commits above its mark that are neither prepared nor proven there, oldest first.
+    pub missing: Vec<Missing>,
+    /// The oldest that it lacks, if the report had no room for it.
+    pub first_omitted: Option<Missing>,
+    /// Whether it lacks the highest attempt that was acknowledged.
+    pub lacks_newest: bool,
+}
 
 /// An agent's [`Report`], whose fields it repeats, and what the coordinator knows about that database.
 pub struct Inventory {

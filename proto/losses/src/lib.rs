@@ -39,10 +39,10 @@ pub use covenant_proto::log::v1::LossRecord;
 pub use covenant_proto::v1::Loss;
 #[expect(deprecated, reason = "the released names stay public")]
 pub use deprecated::{Remembered, attempts_to_compare};
-pub use inventory::Inventory;
+pub use inventory::{Inventory, Report};
 pub use kind::Kind;
 pub use list::{Losses, of_view};
-pub use machine::{Archive, Changes, Facts, KeyRefusal, LossMachine, Report, SWEEP_GRACE_MS, hazards};
+pub use machine::{Archive, Changes, Facts, KeyRefusal, LossMachine, SWEEP_GRACE_MS, hazards};
 pub use other_logs::{
     Evidence, LogsReport, MAX_DATABASES, MAX_OTHER_BRANCHES, MAX_OTHER_LOGS, OtherLogs, OwnLog, Remains,
     log_began,

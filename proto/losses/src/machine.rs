@@ -12,12 +12,12 @@ use covenant_proto::log::v1::LossRecord;
 use covenant_proto::v1::Loss;
 use covenant_rules::coordinator::{Coordinator, DurableState, Execute};
 use covenant_rules::{
-    BranchState, Floor, Heuristic, Lineage, Lsn, Millis, Name, TransactionId, UnixMillis, Xid, is_branch_list,
+    BranchState, Floor, Heuristic, Lineage, Millis, Name, TransactionId, UnixMillis, Xid, is_branch_list,
 };
 
 use crate::claims::{Claims, LostKey};
 use crate::commits::{Missing, known_since, log_created};
-use crate::inventory::Inventory;
+use crate::inventory::{Inventory, Report};
 use crate::kind::Kind;
 use crate::list::{Losses, of_view};
 use crate::other_logs::{Compared, LogsReport, MAX_DATABASES, OtherLogs, OwnLog, Reporter, log_began};
@@ -81,22 +81,6 @@ impl Facts<'_> {
         };
         open.chain(self.archive.first_attempt(log, mark)).map(place).min()
     }
-}
-
-/// An agent's inventory, with the commits that it names.
-pub struct Report {
-    /// The database's identity.
-    pub identity: Lineage,
-    /// The low-water mark that it has stored for this log.
-    pub low_water: Floor,
-    /// The highest position of this log that it has stored. The higher it is, the newer is this copy.
-    pub position: Lsn,
-    /// The commits above its mark that are neither prepared nor proven there, oldest first.
-    pub missing: Vec<Missing>,
-    /// The oldest that it lacks, if the report had no room for it.
-    pub first_omitted: Option<Missing>,
-    /// Whether it lacks the highest attempt that was acknowledged.
-    pub lacks_newest: bool,
 }
 
 /// What follows from an inventory.

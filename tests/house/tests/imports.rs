@@ -117,6 +117,7 @@ const WIRE_FILES: &[(&str, &[&str])] = &[
             "storage/appender.rs",
             "databases/lock_waits.rs",
             "sagas/",
+            "clock.rs",
             "databases/agents.rs",
             "databases/holds.rs",
             "databases/lookups.rs",

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use covenant_rules::coordinator::{Coordinator, View};
 use covenant_rules::{Millis, Name, UnixMillis};
 
-use crate::scan::{Arrival, Instruction, Listed, Question, instruct};
+use super::{Arrival, Instruction, Listed, Question, instruct};
 use crate::{Abandoned, Overdue};
 
 /// As [`Arrival::questions`].
