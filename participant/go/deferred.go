@@ -63,6 +63,8 @@ type deferredChecks struct {
 	changedRows map[string]changedRows
 	notes       int
 	causes      []cause
+	// noted is how the settings differed from sharing.base at the last note.
+	noted settings
 	// ofWriter has the values that the last write ran with, for the settings that the library has overwritten since.
 	ofWriter settings
 }
@@ -130,7 +132,12 @@ func (b *branch) noteCauses(ctx context.Context, t *turn, others ...*turn) *Erro
 	if d.canTell == "" {
 		d.canTell, err = askPostgres(ctx, b.lease, pgCanTell)
 	}
-	d.notes, d.firstWriter = d.notes+1, nil
+	own := s.base.changesTo(s.actual)
+	if t != nil && maps.Equal(own, d.noted) {
+		// Nothing has changed since the last note, so it does not matter which turn wrote the rows that it found.
+		d.causes = slices.DeleteFunc(d.causes, func(c cause) bool { return c.turn == lastWrite && c.note == d.notes })
+	}
+	d.notes, d.firstWriter, d.noted = d.notes+1, nil, own
 	now := map[string]changedRows{"any": {Count: int64(d.notes)}}
 	if d.canTell == "true" {
 		var found string
@@ -151,7 +158,7 @@ func (b *branch) noteCauses(ctx context.Context, t *turn, others ...*turn) *Erro
 		}
 	}
 	if d.changedRows = now; len(d.causes) > count || t != nil && t.own != nil {
-		t.own = s.base.changesTo(s.actual)
+		t.own = own
 	}
 	return nil
 }

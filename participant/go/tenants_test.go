@@ -174,6 +174,26 @@ func TestAStatementHasTheSameTenantAsWithoutABlock(t *testing.T) {
 	}
 }
 
+func TestASettingThatChangesNothingGivesNoTriggerALaterTenant(t *testing.T) {
+	s := newShop(t, withPgx(t))
+	takeNotes := withLateTables(t, s.direct["orders"])
+	first, second := "INSERT INTO public.go_late_0 DEFAULT VALUES", "INSERT INTO public.go_late_1 DEFAULT VALUES"
+	program := func(ctx context.Context, pool visitor) error {
+		for _, statements := range [][]string{{first}, {first, "SET LOCAL work_mem TO DEFAULT"}, {choosing("red", true), second}} {
+			tx, end := pool.begin(ctx)
+			for _, statement := range statements {
+				succeed(t, tx.exec(ctx, statement))
+			}
+			succeed(t, end(true))
+		}
+		return nil
+	}
+	succeed(t, program(t.Context(), pgxVisitor(s.pools["orders"].pgx)))
+	notes := takeNotes()
+	succeed(t, s.run("", func(ctx context.Context) error { return program(ctx, pgxVisitor(s.Pgx("orders"))) }))
+	equal(t, takeNotes(), notes)
+}
+
 // onlyOne is a pool of each kind with one connection. If the server isFull, it gets no other.
 func onlyOne(t *testing.T, hook func(context.Context, *pgx.Conn) error, isFull bool) (shops []*shop, visitors []visitor) {
 	limit := func() func(context.Context, *pgx.ConnConfig) error {

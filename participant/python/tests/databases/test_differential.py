@@ -19,7 +19,7 @@ from .django_shop import setup  # noqa: F401
 from .orm import MODELS, application
 from .programs import DjangoRun, SessionRun
 from .shop import BOTH, COORDINATOR, SEED, engine_url, sql
-from .tenant_programs import SCHEMA, programs
+from .tenant_programs import CHOICES, LOOK, SCHEMA, programs, result_of
 from .tenants import Aliases, Sessions
 from .test_django import added_alias, closed_connections  # noqa: F401
 from .test_orm_escapes import engines_of
@@ -127,6 +127,18 @@ def library_of(release, folder):
     folder.mkdir()
     subprocess.run(["tar", "-xC", folder], input=files, check=True)
     return folder
+
+
+@pytest.mark.parametrize("kind", ["no hook", "django"])
+@pytest.mark.parametrize("harmless", [LOOK, "SET LOCAL work_mem TO DEFAULT"])
+def test_a_statement_that_changes_no_setting_gives_no_trigger_a_later_tenant(kind, harmless):
+    first, second = (("INSERT INTO books.a VALUES (1)", ()), ("INSERT INTO books.b VALUES (2)", ()))
+    program = kind, False, [[first], [first, (harmless, ())], [*CHOICES[2], second]]
+    sql("orders", SCHEMA)
+    try:
+        assert result_of(program, True)[2] == ["a 1 app", "a 1 app", "b 2 app red"]
+    finally:
+        sql("orders", "DROP SCHEMA books CASCADE")
 
 
 def test_what_was_right_on_a_release_is_right_today(tmp_path):

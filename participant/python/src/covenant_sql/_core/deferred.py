@@ -51,6 +51,8 @@ class DeferredChecks:
         self._can_tell: bool | None = None
         self._changed_rows: dict[str, str] = {}
         self._notes = 0
+        self._noted: Settings | None = None
+        """The settings at the last note."""
         self._causes: list[_Cause] = []
         self._settings: dict[object, Settings] = {}
         self._of_writer: Settings | None = None
@@ -94,7 +96,10 @@ class DeferredChecks:
     async def _note_causes(self, own: Settings, turn: object, *others: object) -> None:
         if self._can_tell is None:
             self._can_tell = bool((await self._branch.ask_about_settings(_CAN_TELL)).rows[0][0])
-        self._notes, self._first_writer = self._notes + 1, None
+        if turn and own == self._noted:
+            # Nothing has changed since the last note, so it does not matter which turn wrote the rows that it found.
+            self._causes = [one for one in self._causes if one.turn is not _LAST_WRITE or one.note < self._notes]
+        self._notes, self._first_writer, self._noted = self._notes + 1, None, own
         found = [("any", str(self._notes), False)]
         if self._can_tell:
             rows = (await self._branch.ask_about_settings(_CHANGED_ROWS % self._notes)).rows
