@@ -3,6 +3,7 @@
 //! There is at most one session at a time, and no failure or panic ends the agent.
 
 use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,7 +43,8 @@ const STABLE_SESSION: Duration = Duration::from_secs(2);
 pub struct Handle {
     state: watch::Receiver<State>,
     woken: Arc<Notify>,
-    context: Arc<Context>,
+    /// The released type is unwind safe, and a panic leaves nothing here half changed.
+    context: AssertUnwindSafe<Arc<Context>>,
     _tasks: JoinSet<()>,
 }
 
@@ -80,7 +82,7 @@ impl Handle {
         Self {
             state,
             woken,
-            context,
+            context: AssertUnwindSafe(context),
             _tasks: tasks,
         }
     }
