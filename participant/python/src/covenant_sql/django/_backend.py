@@ -148,8 +148,8 @@ class CovenantMixin(_Base):
             self._is_registered = getattr(vars(connections)["_connections"], self.alias, None) is self
         return self._is_registered and not self.is_aside
 
-    def thread_tx(self) -> ThreadTransaction | None:
-        """The thread's open transaction, if this connection is subject to it."""
+    def span(self) -> ThreadTransaction | None:
+        """The thread's open transaction, if this connection is subject to it. Releases have this name."""
         return thread_tx if not self.is_aside and (thread_tx := self.slot.active()) and self.takes_part() else None
 
     def is_in_test_case(self) -> bool:
@@ -194,7 +194,7 @@ class CovenantMixin(_Base):
 
     def _join(self) -> None:
         # Django refuses the next statement anyway if the block must be rolled back.
-        if (thread_tx := self.thread_tx()) and not thread_tx.rollback_flags.is_set():
+        if (thread_tx := self.span()) and not thread_tx.rollback_flags.is_set():
             with django_errors():
                 thread_tx.join(self)
 
@@ -206,7 +206,7 @@ class CovenantMixin(_Base):
 
         def join() -> bool:
             is_due = not self.branch and self.connection is raw and self._thread == threading.get_ident()
-            if thread_tx := is_due and self.thread_tx():
+            if thread_tx := is_due and self.span():
                 if any(one.raw is raw and one.lease for one in list(thread_tx.core.branches.values())):
                     # The library's own statements are opening the branch.
                     return False
@@ -237,7 +237,7 @@ class CovenantMixin(_Base):
 
     def connect(self) -> None:
         """As in Django, which resets the attributes that other aliases may be using."""
-        thread_tx = self.thread_tx()
+        thread_tx = self.span()
         kept = {name: vars(self)[name] for name in _SHARED} if thread_tx and thread_tx.leader is self else {}
         try:
             with self.aside():
@@ -272,14 +272,14 @@ class CovenantMixin(_Base):
 
     def close_if_unusable_or_obsolete(self) -> None:
         """As in Django. A request may begin inside its caller's transaction, which this alias has not joined yet."""
-        thread_tx = self.thread_tx()
+        thread_tx = self.span()
         with self.aside() if thread_tx and not (thread_tx.leader or self.branch) else nullcontext():
             super().close_if_unusable_or_obsolete()
 
     def close(self) -> None:
         """As in Django. If the alias has joined, the whole transaction fails."""
         self.validate_thread_sharing()
-        thread_tx, branch = self.thread_tx(), self.branch
+        thread_tx, branch = self.span(), self.branch
         is_shared = (
             thread_tx
             and thread_tx.leader is self
@@ -354,7 +354,7 @@ class CovenantMixin(_Base):
     def get_autocommit(self) -> bool:
         """As in Django. An `atomic` block connects here, before it has a transaction."""
         try:
-            return not self.thread_tx() and super().get_autocommit()
+            return not self.span() and super().get_autocommit()
         except OperationalError as error:
             if self.takes_part():
                 report_no_connection(self.covenant_name, error)
@@ -362,7 +362,7 @@ class CovenantMixin(_Base):
 
     def set_autocommit(self, autocommit: bool, force_begin_transaction_with_broken_autocommit: bool = False) -> None:
         """As in Django. The outermost `atomic` block calls it too, and only that gives the second argument."""
-        thread_tx = self.thread_tx()
+        thread_tx = self.span()
         if not thread_tx and (autocommit or not self.takes_part()):
             super().set_autocommit(autocommit, force_begin_transaction_with_broken_autocommit)
             return
@@ -404,15 +404,15 @@ class CovenantMixin(_Base):
 
     def _commit(self) -> None:
         if not self._is_told:
-            self._end(thread_tx, "COMMIT") if (thread_tx := self.thread_tx()) else super()._commit()  # type: ignore[misc]
+            self._end(thread_tx, "COMMIT") if (thread_tx := self.span()) else super()._commit()  # type: ignore[misc]
 
     def _rollback(self) -> None:
         if not self._is_told:
-            self._end(thread_tx, "ROLLBACK") if (thread_tx := self.thread_tx()) else super()._rollback()  # type: ignore[misc]
+            self._end(thread_tx, "ROLLBACK") if (thread_tx := self.span()) else super()._rollback()  # type: ignore[misc]
 
     def on_commit(self, func: Callable[[], object], robust: bool = False) -> None:
         """As in Django. The callbacks of all aliases run after the global commit, in the order in which they came."""
-        if (thread_tx := self.thread_tx()) and self.in_atomic_block and callable(func):
+        if (thread_tx := self.span()) and self.in_atomic_block and callable(func):
             thread_tx.on_commit(self, func, robust)
         else:
             super().on_commit(func, robust)
@@ -420,7 +420,7 @@ class CovenantMixin(_Base):
     # Errors that the application has caught
 
     def _set_flag(self, name: str, value: Any) -> None:
-        if not (thread_tx := self.thread_tx()):
+        if not (thread_tx := self.span()):
             vars(self)[name] = value
         elif name == "needs_rollback" and value and not self.closed_in_transaction:
             thread_tx.rollback_flags.after_error(self.alias, thread_tx.loses_others(self.alias))
@@ -431,24 +431,24 @@ class CovenantMixin(_Base):
             thread_tx.flags[name] = value
 
     def get_rollback(self) -> bool:
-        return super().get_rollback() or bool((thread_tx := self.thread_tx()) and thread_tx.rollback_flags.is_set())
+        return super().get_rollback() or bool((thread_tx := self.span()) and thread_tx.rollback_flags.is_set())
 
     def set_rollback(self, rollback: bool) -> None:
         """As in Django, for all aliases."""
         super().set_rollback(rollback)
-        if thread_tx := self.thread_tx():
+        if thread_tx := self.span():
             thread_tx.set_rollback(self.alias, rollback)
 
     def validate_no_broken_transaction(self) -> None:
         super().validate_no_broken_transaction()
-        if thread_tx := self.thread_tx():
+        if thread_tx := self.span():
             thread_tx.check_rollback_flags()
 
     # Savepoints
 
     def savepoint(self) -> str | None:
         """As in Django, on all aliases."""
-        if not (thread_tx := self.thread_tx()):
+        if not (thread_tx := self.span()):
             return super().savepoint()
         self.validate_thread_sharing()
         if thread_tx.rollback_flags.is_hidden():
@@ -462,7 +462,7 @@ class CovenantMixin(_Base):
 
     def _end_savepoint(self, sid: str, keep: bool) -> bool:
         """Says whether Django itself must still end it."""
-        if (thread_tx := self.thread_tx()) and sid != thread_tx.boundary:
+        if (thread_tx := self.span()) and sid != thread_tx.boundary:
             self.validate_thread_sharing()
             if keep or not thread_tx.rollback_flags.is_hidden():
                 self.validate_no_broken_transaction()
@@ -488,7 +488,7 @@ class CovenantMixin(_Base):
 
 def _shared(name: str) -> property:
     def flags(wrapper: CovenantMixin) -> dict[str, Any]:
-        return thread_tx.flags if (thread_tx := wrapper.thread_tx()) else vars(wrapper)
+        return thread_tx.flags if (thread_tx := wrapper.span()) else vars(wrapper)
 
     return property(lambda wrapper: flags(wrapper)[name], lambda wrapper, value: wrapper._set_flag(name, value))
 

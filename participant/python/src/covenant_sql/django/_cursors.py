@@ -95,7 +95,7 @@ def _thread_tx_for(wrapper: Any, sql: object) -> ThreadTransaction | None:
     is_ours = hasattr(wrapper, "takes_part")
     if is_ours and wrapper.is_aside:
         return None
-    thread_tx: ThreadTransaction | None = wrapper.thread_tx() if is_ours else None
+    thread_tx: ThreadTransaction | None = wrapper.span() if is_ours else None
     entry = thread_tx.inherited if thread_tx else enclosing()
     if entry and entry.is_binding() and _is_write(sql):
         if is_ours and wrapper.takes_part():
