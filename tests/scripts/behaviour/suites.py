@@ -18,7 +18,8 @@ TARGET = ROOT / os.getenv("CARGO_TARGET_DIR", "target")
 WITH_SERVERS = TARGET / "debug/with-todays-servers"
 """A copy, because the build of a release's tests puts its own programs into that directory until our next build."""
 STARTED: list[subprocess.Popen[bytes]] = []
-_GO_TEST = "go", "test", "-vet=off", "-count=1"
+_GO_TEST = "go", "test", "-vet=off", "-count=1", "-mod=mod"
+"""-mod=mod lets go.mod follow today's library, as `go get` does in an application."""
 Results = Iterator[tuple[str, bool]]
 """The name of each test, and whether it has passed."""
 

@@ -19,12 +19,12 @@ _SETTINGS = {
 }
 """The settings of docs/operating/upgrade.md that a release's test applications need."""
 _RELEASED = re.compile(
-    r"""README\.md | docs/ | examples/(?!shop/) | tests/(Cargo\.toml|src/|tests/|kafka/|power/|suites/)
+    r"""README\.md | docs/ | examples/(?!shop/) | tests/(Cargo\.toml|src/(?!binary\.rs)|tests/|kafka/|power/|suites/)
     | participant/(python/)?tests/ | participant/go/(.*_test\.go|frameworks/|internal/testservice/)
     | participant/java/(acceptance/|test-service/|.*/src/test/)""",
     re.VERBOSE,
 )
-"""The files that come from the release. Its tests quote its manual."""
+"""The files that come from the release. Its tests quote its manual, and need the binary.rs that fits today's cargo."""
 _COPIED = ("participant/go/", "participant/java/", "Cargo.toml", "Cargo.lock")
 """Today's files in whose place a build writes, or follows no link. The others are linked, so cargo compiles none again."""
 
@@ -55,6 +55,7 @@ def lay_out(release: str) -> Path:
     client = tree / "participant/java/client/pom.xml"
     client.write_text(client.read_text().replace("${project.basedir}/../../../proto", str(ROOT / "proto")))
     _upgrade(tree, release)
+    _keep_mariadb_driver(tree, commit)
     _import_moved_classes(tree)
     _keep_apart_in_cargo(tree, release)
     return tree
@@ -76,6 +77,13 @@ def _upgrade(tree: Path, release: str) -> None:
     version = re.findall(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[0]
     for pom in (*tree.glob("participant/java/**/pom.xml"), tree / "examples/java/pom.xml"):
         pom.write_text(pom.read_text().replace(f"<version>{release}<", f"<version>{version}<"))
+
+
+def _keep_mariadb_driver(tree: Path, commit: str) -> None:
+    """An application keeps its driver when it upgrades Covenant. Today's would demand TLS from the release's URLs."""
+    name, dependency = "participant/java/jta/pom.xml", r"mariadb-java-client</artifactId>\s*<version>[^<]*"
+    released = re.findall(dependency, _git("show", f"{commit}:{name}").decode())[0]
+    (tree / name).write_text(re.sub(dependency, released, (tree / name).read_text()))
 
 
 def _import_moved_classes(tree: Path) -> None:
