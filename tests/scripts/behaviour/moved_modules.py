@@ -15,5 +15,3 @@ for package, names in MOVED.items():
     for name in names.split():
         module = sys.modules[f"covenant_sql._{name}"] = import_module(f"covenant_sql.{package}.{name}")
         setattr(sys.modules["covenant_sql"], f"_{name}", module)
-
-sys.modules["covenant_sql.django._marks"] = import_module("covenant_sql.django._rollback_flags")

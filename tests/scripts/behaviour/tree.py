@@ -19,12 +19,14 @@ _SETTINGS = {
 }
 """The settings of docs/operating/upgrade.md that a release's test applications need."""
 _RELEASED = re.compile(
-    r"""README\.md | docs/ | examples/(?!shop/) | tests/(Cargo\.toml|src/(?!binary\.rs)|tests/|kafka/|power/|suites/)
+    r"""README\.md | docs/ | examples/(?!shop/) | tests/(Cargo\.toml|src/|tests/|kafka/|power/|suites/)
     | participant/(python/)?tests/ | participant/go/(.*_test\.go|frameworks/|internal/testservice/)
     | participant/java/(acceptance/|test-service/|.*/src/test/)""",
     re.VERBOSE,
 )
-"""The files that come from the release. Its tests quote its manual, and need the binary.rs that fits today's cargo."""
+"""The files that come from the release. Its tests quote its manual."""
+_REPLACED = ("tests/src/binary.rs", "participant/java/acceptance/shop/src/test/java/desk/Artemis.java")
+"""Parts of a release's harness that do not work with today's cargo or JDK. They only start programs, and test nothing."""
 _COPIED = ("participant/go/", "participant/java/", "Cargo.toml", "Cargo.lock")
 """Today's files in whose place a build writes, or follows no link. The others are linked, so cargo compiles none again."""
 
@@ -51,12 +53,16 @@ def lay_out(release: str) -> Path:
     for name in _files("ls-files", "--cached", "--others", "--exclude-standard"):
         if not (_RELEASED.match(name) or name.startswith(".")) and (ROOT / name).exists():
             _add(tree, name)
+    for name in _REPLACED:
+        if (tree / name).exists():
+            shutil.copy2(ROOT / name, tree / name)
     # Maven's protobuf plugin follows no link, and a copy would make cargo compile everything again.
     client = tree / "participant/java/client/pom.xml"
     client.write_text(client.read_text().replace("${project.basedir}/../../../proto", str(ROOT / "proto")))
     _upgrade(tree, release)
     _keep_mariadb_driver(tree, commit)
     _import_moved_classes(tree)
+    _import_renamed_module(tree)
     _keep_apart_in_cargo(tree, release)
     return tree
 
@@ -90,6 +96,12 @@ def _import_moved_classes(tree: Path) -> None:
     """The starter's released tests use internal classes that were in their own package."""
     for test in tree.glob("participant/java/spring-boot-starter/src/test/java/covenant/spring/*.java"):
         test.write_text(test.read_text().replace("\nimport ", "\nimport covenant.spring.core.*;\nimport ", 1))
+
+
+def _import_renamed_module(tree: Path) -> None:
+    """A test runs this file again in a child process, which moved_modules.py does not reach."""
+    for test in tree.glob("participant/python/tests/databases/test_django_aliases.py"):
+        test.write_text(test.read_text().replace("covenant_sql.django._marks", "covenant_sql.django._rollback_flags"))
 
 
 def _keep_apart_in_cargo(tree: Path, release: str) -> None:
