@@ -67,6 +67,12 @@ final class DeferredChecks {
   /** The first turn that has written since the last note, which is a call of noteCauses. */
   private Turn firstWriter;
 
+  /** The turn for which {@link #LAST} stands in the last note, or null. */
+  private Turn doubted;
+
+  /** The settings of the last note that has stored any. */
+  private Map<String, String> noted = Map.of();
+
   /** A rollback has followed the last note. */
   private boolean isStale;
 
@@ -118,6 +124,7 @@ final class DeferredChecks {
       } else if (firstWriter != null && firstWriter != next) {
         // The rows may be those of an earlier turn, or those of this one.
         noteCauses(actual, List.of(firstWriter, LAST));
+        doubted = causes.stream().anyMatch(this::isDoubt) ? next : null;
       }
       if (isFirst && !causes.isEmpty() && !base.containsKey(name)) {
         base.put(name, server().read(name));
@@ -130,7 +137,17 @@ final class DeferredChecks {
     return new Settings(branch.connection(), false);
   }
 
+  private boolean isDoubt(Cause cause) {
+    return cause.turn == LAST && cause.note == notes;
+  }
+
   private void noteCauses(Actual actual, List<Turn> turns) throws SQLException {
+    if (doubted != null && doubted.hasEnded && !turns.isEmpty()) {
+      // If that turn has changed nothing after all, it does not matter which of the two wrote.
+      boolean isSame = difference(base, noted).equals(difference(base, actual.read()));
+      causes.removeIf(one -> isSame && isDoubt(one));
+    }
+    doubted = null;
     if (canTell == null) {
       canTell = server().pairs(CAN_TELL).containsValue("true");
     }
@@ -149,7 +166,8 @@ final class DeferredChecks {
       }
     }
     if (!turns.isEmpty() && (causes.size() > count || settings.containsKey(turns.get(0)))) {
-      settings.put(turns.get(0), actual.read());
+      noted = actual.read();
+      settings.put(turns.get(0), noted);
     }
   }
 
