@@ -57,7 +57,7 @@ class Tap:
         return url_for(driver).replace(f":{urlsplit(ORDERS).port}/", f":{self.listener.getsockname()[1]}/")
 
     def take(self):
-        words = re.findall(r"BEGIN|COMMIT|ROLLBACK|SAVEPOINT|SELECT|INSERT|SET |SHOW", self.sent.decode("latin-1"))
+        words = re.findall(r"BEGIN|COMMIT\b|ROLLBACK|SAVEPOINT|SELECT|INSERT|SET |SHOW", self.sent.decode("latin-1"))
         self.sent.clear()
         return words
 
