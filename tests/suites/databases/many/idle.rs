@@ -209,8 +209,15 @@ async fn a27_few_log_in_and_yet_a_database_that_refuses_logins_is_shown_first() 
     other
         .run(&format!("REVOKE INSERT ON covenant_agent.proof FROM {USER}"))
         .await?;
-    // The test write or the check of the rights may find it first. Each names the table.
-    crowd.shows(other, "proof").await
+    // The test write or the check of the rights may find it first.
+    eventually(async || {
+        let status = crowd.coordinator.json(1, "status").await?;
+        let row = status.row("databases", &format!("name={}", other.name))?;
+        let problem = row.text("problem")?;
+        contains(problem, &["permission denied"])
+            .or_else(|_| contains(problem, &["GRANT INSERT ON covenant_agent.proof"]))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,6 +6,7 @@ import covenant.testing.Servers;
 import java.util.List;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
@@ -51,5 +52,19 @@ class DeferredTriggersTest extends InDepot {
     assertThat(takeSeen()).containsExactly("a:", "a:", "b:north");
     method("second", WRITING, methods);
     assertThat(takeSeen()).containsExactly("a:", "a:", "b:north");
+  }
+
+  @Test
+  void aTenantThatIsChosenAfterTheWriteReachesItsTrigger() {
+    var late = List.of("INSERT INTO later.b DEFAULT VALUES", "SET LOCAL depot.tenant = 'south'");
+    Runnable methods =
+        () -> {
+          method("lazy", WRITING, () -> jdbc("lazy").execute("UPDATE crate SET n = 1"));
+          method("lazy", WRITING, () -> late.forEach(jdbc("lazy")::execute));
+        };
+    methods.run();
+    assertThat(takeSeen()).containsExactly("b:south");
+    method("second", WRITING, methods);
+    assertThat(takeSeen()).containsExactly("b:south");
   }
 }
