@@ -18,13 +18,13 @@ pub struct BranchId {
 }
 
 /// What an agent stores in its database for one coordinator log. A *mark* is a place in the order of that log's
-/// attempts. Both only rise, unless the database is restored.
+/// *attempts*, the single runs of its transactions. Both only rise, unless the database is restored.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Marks {
     /// The database has every commit below it, or the coordinator has listed the loss. So the *proofs*, the rows that
     /// show which branches have committed, may be gone below it.
     pub low_water: Floor,
-    /// A mark above every attempt that was acknowledged. The agent reports it when it joins, so that a database that
-    /// was restored from an old copy is refused.
+    /// A mark above every attempt whose commit the agent has acknowledged to the coordinator. The agent reports it when
+    /// it joins, so that a database that was restored from an old copy is refused.
     pub promised: Floor,
 }

@@ -93,7 +93,7 @@ impl Tag {
         hex(text, 12)?.try_into().ok().map(Self)
     }
 
-    /// The 44 bits under which the database `own` stores what it has shared with `partner`.
+    /// The key under which the database `own` sums up its commits with `partner`. Its 44 bits are a stored format.
     #[must_use]
     pub fn of_pair(own: &str, partner: &str) -> u64 {
         Self::of(&format!("{own} {partner}")).0 >> 4

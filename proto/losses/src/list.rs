@@ -44,7 +44,8 @@ pub(crate) fn place(loss: &Loss) -> (String, String) {
     (loss.id.clone(), loss.database.clone())
 }
 
-/// The business key that must be refused because of this entry, if it is unsettled.
+/// The business key that must be refused because of this entry, if it is unsettled. An entry that stands for commits
+/// which are not listed one by one refuses every key.
 fn lost_key(record: &LossRecord) -> Option<RefusedKey> {
     let loss = record.loss.as_ref().filter(|_| !record.settled)?;
     let key = match Kind::of(loss) {
@@ -105,7 +106,7 @@ impl Losses {
     }
 
     /// The low-water mark to send to a participant, which takes all commits below it for done. It is the lowest
-    /// possible one while the database has a recent unsettled loss, so the stored mark stays below that commit. The
+    /// possible one while the database's oldest unsettled loss is recent, so the stored mark stays below that commit. The
     /// agent then finds the loss again at its next start if this list is lost, or if a dump that lacks the correction
     /// is restored.
     #[must_use]

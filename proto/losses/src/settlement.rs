@@ -33,8 +33,9 @@ pub enum Step {
     Wait,
     /// It has this database's agent insert the keys or, for a reversal, delete them.
     Correct(Name, Vec<UsedKey>),
-    /// It writes the records at once, each with its own position as `settled_at`. It forgets the hazards of those with an
-    /// attempt, and waits until all is durable.
+    /// It writes the records at once, each with its own position as `settled_at`, and waits until all is durable. One
+    /// with an attempt is a *hazard*: a commit whose branch the database lost before it could acknowledge. The
+    /// coordinator then forgets that attempt.
     Write(Vec<(Option<Xid>, LossRecord)>),
     /// It answers with these ids.
     Done(Vec<String>),

@@ -5,7 +5,7 @@ use covenant_rules::{Floor, Lineage};
 use super::{Adoption, Error};
 use crate::Database;
 
-/// As [`Adoption::of_loaded`], with its errors.
+/// Makes a database that was loaded from a dump part of a new site, as [`Adoption::of_loaded`] does.
 #[deprecated(note = "use `Adoption::of_loaded`")]
 pub async fn adopt(
     name: &str,
@@ -23,7 +23,7 @@ pub async fn adopt(
     .await
 }
 
-/// As [`Adoption::of_recovered`], with its errors.
+/// Makes a database that was recovered to a point part of a new site, as [`Adoption::of_recovered`] does.
 #[deprecated(note = "use `Adoption::of_recovered`")]
 pub async fn adopt_recovered(
     name: &str,
