@@ -48,8 +48,10 @@ SELECT name, setting FROM pg_settings WHERE source IN ('session', 'client') AND 
 UNION ALL VALUES ('role', current_user::text), ('database', current_database()::text)
 UNION ALL SELECT name, coalesce(current_setting(name, true), '') FROM unnest($1::text[]) name) s`
 
-	myCatalog = `SELECT JSON_ARRAYAGG(t) FROM (SELECT routine_definition AS t FROM information_schema.routines WHERE routine_schema = DATABASE()
-UNION ALL SELECT action_statement FROM information_schema.triggers WHERE event_object_schema = DATABASE()) s WHERE t LIKE '%@%'`
+	// A condition outside this UNION fails with error 3566 in MySQL 8.0.30.
+	myCatalog = `SELECT JSON_ARRAYAGG(t) FROM (SELECT routine_definition AS t FROM information_schema.routines
+WHERE routine_schema = DATABASE() AND routine_definition LIKE '%@%' UNION ALL SELECT action_statement
+FROM information_schema.triggers WHERE event_object_schema = DATABASE() AND action_statement LIKE '%@%') s`
 	myReadSettings = "SELECT CONCAT('`', REPLACE(DATABASE(), '`', '``'), '`'), " +
 		"IFNULL(/*M! CONCAT('`', REPLACE( */ CURRENT_ROLE() /*M! , '`', '``'), '`') */, 'NONE'), QUOTE(@@session.time_zone), QUOTE(@@session.sql_mode)"
 )
