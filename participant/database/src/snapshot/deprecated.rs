@@ -10,17 +10,10 @@ use crate::Database;
 pub async fn adopt(
     name: &str,
     database: &Database,
-    (stamp, seed): (i64, u128),
-    (former, mark): (Lineage, Floor),
+    ids: (i64, u128),
+    log: (Lineage, Floor),
 ) -> Result<(), Error> {
-    Adoption {
-        stamp,
-        seed,
-        former,
-        mark,
-    }
-    .of_loaded(name, database)
-    .await
+    adoption(ids, log).of_loaded(name, database).await
 }
 
 /// Makes a database that was recovered to a point part of a new site, as [`Adoption::of_recovered`] does.
@@ -28,15 +21,17 @@ pub async fn adopt(
 pub async fn adopt_recovered(
     name: &str,
     database: &Database,
-    (stamp, seed): (i64, u128),
-    (former, mark): (Lineage, Floor),
+    ids: (i64, u128),
+    log: (Lineage, Floor),
 ) -> Result<(), Error> {
+    adoption(ids, log).of_recovered(name, database).await
+}
+
+fn adoption((stamp, seed): (i64, u128), (former, mark): (Lineage, Floor)) -> Adoption {
     Adoption {
         stamp,
         seed,
         former,
         mark,
     }
-    .of_recovered(name, database)
-    .await
 }
