@@ -20,6 +20,8 @@ pub(crate) struct Outline {
     pub(crate) settings: Vec<String>,
     /// The offsets at which a load adds a line break. MySQL's program ends a body even in a line that has a comment.
     pub(crate) breaks: Vec<u64>,
+    /// The offsets of semicolons that a load leaves out. MySQL dumps one at the end of some bodies, and refuses it.
+    pub(crate) semicolons: Vec<u64>,
 }
 
 #[derive(Default, Clone)]

@@ -29,6 +29,9 @@ pub(crate) async fn load(target: &Target<'_>, program: &Program) -> Result<Vec<M
             lines.for_each(|line| script.read(line));
         }
         let read = offset..offset + piece.len() as u64;
+        for at in target.outline.semicolons.iter().filter(|at| read.contains(at)) {
+            piece[(at - offset) as usize] = b' ';
+        }
         for at in target.outline.breaks.iter().rev().filter(|at| read.contains(at)) {
             piece.insert((at - offset) as usize, b'\n');
         }
@@ -90,8 +93,7 @@ impl Errors {
                 .any(|name| present.contains(&[kind, name, state].map(String::from)));
             let errors = Vec::from_iter(self.by_line.extract_if(object.lines.clone(), |_, _| true));
             let error = match (kind, errors.first()) {
-                // MySQL's dump may end a body with a semicolon. The server then creates the object, and refuses the rest.
-                ("trigger" | "event", _) | (_, None) if is_present => continue,
+                (_, None) if is_present => continue,
                 (_, Some((_, error))) => error,
                 ("event", None) => {
                     "its time has passed, so the server has dropped or disabled it; give it a new time if it is still to run"

@@ -144,6 +144,10 @@ impl Script {
             let end = [" */;;\n", " */ ;;\n", " ;;\n"]
                 .into_iter()
                 .find(|end| line.ends_with(end));
+            if let Some(end) = end.filter(|end| end.contains("*/") && line.ends_with(&format!(";{end}"))) {
+                self.outline.semicolons.push(self.bytes - end.len() as u64 - 1);
+                statement.remove(statement.len() - end.len() - 1);
+            }
             if let Some(end) = end.filter(|_| line.contains("--") || line.contains('#')) {
                 // A routine stands in no comment for versions, so the end of a comment is its own.
                 let end = if statement.starts_with("/*!") { end } else { ";;\n" };
