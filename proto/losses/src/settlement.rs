@@ -33,9 +33,8 @@ pub enum Step {
     Wait,
     /// It has this database's agent insert the keys or, for a reversal, delete them.
     Correct(Name, Vec<UsedKey>),
-    /// It writes the records at once, each with its own position as `settled_at`, and waits until all is durable. One
-    /// with an attempt is a *hazard*: a commit whose branch the database lost before it could acknowledge. The
-    /// coordinator then forgets that attempt.
+    /// It writes the records at once, each with its position as `settled_at`, forgets their attempts, and waits until all
+    /// is durable. Only a *hazard* has an attempt: a commit whose branch the database lost before it could acknowledge.
     Write(Vec<(Option<Xid>, LossRecord)>),
     /// It answers with these ids.
     Done(Vec<String>),

@@ -237,8 +237,7 @@ class Machine:
 
     def refusal(self, xid: Xid, what: Decision) -> Refusal | None:
         """Why an operator may not give the branch this decision (P14, P21); None if that is allowed."""
-        entry = self._branches.get(xid)
-        if entry is None:
+        if (entry := self._branches.get(xid)) is None:
             return Refusal("BRANCH_UNKNOWN", "no such branch is known here")
         if entry.state is not State.PREPARED:
             why = f"the branch {entry.state.value}; only a prepared branch can be decided manually"
@@ -262,8 +261,7 @@ class Machine:
 
     def forget_refusal(self, xid: Xid) -> Refusal | None:
         """Why an operator may not forget this branch; None if its coordinator was replaced and so cannot send FORGET."""
-        entry = self._branches.get(xid)
-        if entry is None:
+        if (entry := self._branches.get(xid)) is None:
             return Refusal("BRANCH_UNKNOWN", "no such branch is known to this participant")
         if entry.state is not State.HEURISTIC:
             return Refusal("NOT_BY_HAND", f"the branch {entry.state.value}; there is nothing to forget")
