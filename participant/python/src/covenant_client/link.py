@@ -119,7 +119,8 @@ class Link:
         self._dialer, self._keep_alive_ms = Dialer(coordinator, credentials), KEEP_ALIVE_MS
         self._lock = threading.Lock()
         self._current: list[Future[_Connection]] = []
-        weakref.finalize(self, _retire_later, self._current).atexit = False
+        loop = sys.modules["gevent"].get_hub().loop if process.has_gevent() else None
+        weakref.finalize(self, _retire_later, self._current, loop).atexit = False
         process.at_fork(self, Link._in_child, before=Link._before_fork)
 
     def _before_fork(self) -> None:
@@ -325,9 +326,11 @@ def _retire(current: list[Future[_Connection]]) -> None:
         current.pop().add_done_callback(lambda done: None if done.exception() else done.result().retire())
 
 
-def _retire_later(current: list[Future[_Connection]]) -> None:
-    """The garbage collector calls this at any place, perhaps under a lock that closing needs."""
-    if current:
+def _retire_later(current: list[Future[_Connection]], gevent_loop: Any = None) -> None:
+    """The garbage collector calls this anywhere: under a lock that closing needs, or in a thread that runs no greenlets."""
+    if current and gevent_loop is not None:
+        gevent_loop.run_callback_threadsafe(_retire_later, current)
+    elif current:
         # No thread can start while the interpreter exits.
         with suppress(RuntimeError):
             _thread.start_new_thread(_retire, (current,))

@@ -120,6 +120,15 @@ def interrupts_a_call() -> None:
     commits_in_greenlets()
 
 
+def is_freed_in_a_worker() -> None:
+    order(0)
+    files, clients = len(os.listdir("/proc/self/fd")), [Client(COORDINATOR)]
+    clients[0].get("absent")
+    for step in (clients.clear, gc.collect):
+        gevent.get_hub().threadpool.apply(step)
+    eventually(lambda: len(os.listdir("/proc/self/fd")) <= files)
+
+
 def is_made_many_times() -> None:
     def application(item: int) -> "weakref.ref[Covenant]":
         engines = {name: create_engine(engine_url(name)) for name in BOTH}

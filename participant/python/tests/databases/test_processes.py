@@ -75,6 +75,10 @@ def test_an_application_that_is_dropped_leaves_nothing(options: str) -> None:
     assert items() == ALL
 
 
+def test_a_client_that_a_worker_of_gevent_collects_is_closed() -> None:
+    live("is_freed_in_a_worker gevent")
+
+
 def test_a_forked_worker_loads_a_renewed_token(tmp_path: Path) -> None:
     (tmp_path / "token").write_text("old")
     program = f"""
