@@ -119,7 +119,7 @@ class Link:
         self._dialer, self._keep_alive_ms = Dialer(coordinator, credentials), KEEP_ALIVE_MS
         self._lock = threading.Lock()
         self._current: list[Future[_Connection]] = []
-        loop = sys.modules["gevent"].get_hub().loop if process.has_gevent() else None
+        loop = hub.loop if process.has_gevent() and (hub := sys.modules["gevent"].get_hub()).main_hub else None
         weakref.finalize(self, _retire_later, self._current, loop).atexit = False
         process.at_fork(self, Link._in_child, before=Link._before_fork)
 

@@ -16,6 +16,7 @@ import weakref
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 
 import gevent
 from scripted import eventually
@@ -127,6 +128,20 @@ def is_freed_in_a_worker() -> None:
     for step in (clients.clear, gc.collect):
         gevent.get_hub().threadpool.apply(step)
     eventually(lambda: len(os.listdir("/proc/self/fd")) <= files)
+
+
+def is_made_in_a_worker() -> None:
+    # Only sockets are counted, because an idle worker ends and closes other files.
+    def sockets() -> int:
+        return sum(Path("/proc/self/fd", one).is_socket() for one in os.listdir("/proc/self/fd"))
+
+    before = sockets()
+    client = gevent.get_hub().threadpool.apply(Client, (COORDINATOR,))
+    client.get("absent")
+    assert sockets() > before
+    del client
+    gc.collect()
+    eventually(lambda: sockets() <= before)
 
 
 def is_made_many_times() -> None:

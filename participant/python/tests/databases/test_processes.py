@@ -75,8 +75,9 @@ def test_an_application_that_is_dropped_leaves_nothing(options: str) -> None:
     assert items() == ALL
 
 
-def test_a_client_that_a_worker_of_gevent_collects_is_closed() -> None:
-    live("is_freed_in_a_worker gevent")
+@pytest.mark.parametrize("life", ["is_freed_in_a_worker", "is_made_in_a_worker"])
+def test_a_dropped_client_is_closed_whatever_a_worker_of_gevent_did_with_it(life: str) -> None:
+    live(f"{life} gevent")
 
 
 def test_a_forked_worker_loads_a_renewed_token(tmp_path: Path) -> None:
