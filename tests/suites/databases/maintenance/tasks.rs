@@ -60,7 +60,8 @@ async fn a_table_is_changed_without_a_loss_and_loses_a_row_without_the_plugin() 
     let transaction = prepared(&site, "z").await?;
     let plain = block("pt-online-schema-change")?.replace("--plugin ./quiet.pm", "");
     let mut tool = with_home(&site, on(&site, shell(plain)))?.spawn()?;
-    is_waiting(&site, "INSERT LOW_PRIORITY|RENAME TABLE")
+    // The row is missed once the tool has taken "y" for the last one. An earlier chunk may just be slow.
+    is_waiting(&site, "INSERT LOW_PRIORITY.*<= ''y''|RENAME TABLE")
         .await
         .with_context(|| tool.tail())?;
     transaction.execute().await?.is("COMMITTED")?;
