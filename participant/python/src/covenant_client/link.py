@@ -16,6 +16,7 @@ import time
 import weakref
 from concurrent.futures import Future
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 import grpc
@@ -119,8 +120,7 @@ class Link:
         self._dialer, self._keep_alive_ms = Dialer(coordinator, credentials), KEEP_ALIVE_MS
         self._lock = threading.Lock()
         self._current: list[Future[_Connection]] = []
-        loop = hub.loop if process.has_gevent() and (hub := sys.modules["gevent"].get_hub()).main_hub else None
-        weakref.finalize(self, _retire_later, self._current, loop).atexit = False
+        weakref.finalize(self, process.from_any_thread(partial(_retire_later, self._current))).atexit = False
         process.at_fork(self, Link._in_child, before=Link._before_fork)
 
     def _before_fork(self) -> None:
@@ -326,11 +326,9 @@ def _retire(current: list[Future[_Connection]]) -> None:
         current.pop().add_done_callback(lambda done: None if done.exception() else done.result().retire())
 
 
-def _retire_later(current: list[Future[_Connection]], gevent_loop: Any = None) -> None:
-    """The garbage collector calls this anywhere: under a lock that closing needs, or in a thread that runs no greenlets."""
-    if current and gevent_loop is not None:
-        gevent_loop.run_callback_threadsafe(_retire_later, current)
-    elif current:
+def _retire_later(current: list[Future[_Connection]]) -> None:
+    """The garbage collector calls this at any place, perhaps under a lock that closing needs."""
+    if current:
         # No thread can start while the interpreter exits.
         with suppress(RuntimeError):
             _thread.start_new_thread(_retire, (current,))

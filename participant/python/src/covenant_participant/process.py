@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
@@ -80,6 +80,13 @@ def at_fork(owner: T, in_child: Callable[[T], None], before: Callable[[T], None]
 def has_gevent() -> bool:
     """Whether gevent has turned threads into greenlets."""
     return bool((monkey := sys.modules.get("gevent.monkey")) and monkey.is_module_patched("threading"))
+
+
+def from_any_thread(start: Callable[[], None]) -> Callable[[], None]:
+    """Wraps a finalizer that starts a thread. Under gevent, it may be called in a worker, which runs no greenlets."""
+    if has_gevent() and (hub := sys.modules["gevent"].get_hub()).main_hub:
+        return partial(hub.loop.run_callback_threadsafe, sys.modules["gevent"].spawn, start)
+    return start
 
 
 def may_fork_untold() -> bool:

@@ -144,6 +144,19 @@ def is_made_in_a_worker() -> None:
     eventually(lambda: sockets() <= before)
 
 
+def forgets_a_session() -> None:
+    engines = {name: create_engine(engine_url(name)) for name in BOTH}
+    made = manage(Covenant(COORDINATOR, engines))
+    sessions = [Session()]
+    for engine in engines.values():
+        sessions[0].execute(text("INSERT INTO item (id) VALUES (0)"), bind_arguments={"bind": engine})
+    assert all(engine.pool.checkedout() for engine in engines.values())
+    for step in (sessions.clear, gc.collect):
+        gevent.get_hub().threadpool.apply(step)
+    eventually(lambda: not any(engine.pool.checkedout() for engine in engines.values()))
+    made.close()
+
+
 def is_made_many_times() -> None:
     def application(item: int) -> "weakref.ref[Covenant]":
         engines = {name: create_engine(engine_url(name)) for name in BOTH}

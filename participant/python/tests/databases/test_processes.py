@@ -80,6 +80,11 @@ def test_a_dropped_client_is_closed_whatever_a_worker_of_gevent_did_with_it(life
     live(f"{life} gevent")
 
 
+def test_a_forgotten_session_that_a_worker_of_gevent_collects_is_rolled_back() -> None:
+    live("forgets_a_session gevent")
+    assert items() == [[], []]
+
+
 def test_a_forked_worker_loads_a_renewed_token(tmp_path: Path) -> None:
     (tmp_path / "token").write_text("old")
     program = f"""

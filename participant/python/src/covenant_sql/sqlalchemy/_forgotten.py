@@ -7,9 +7,11 @@ import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block
+from covenant_participant import process
 
 _RollBack = Callable[[Waiter], Coroutine[Any, Any, None]]
 _tasks: set[asyncio.Task[None]] = set()
@@ -19,7 +21,8 @@ def if_forgotten(
     session: object, loop: asyncio.AbstractEventLoop | None, roll_back: _RollBack
 ) -> weakref.finalize[Any, Any]:
     """Arranges the rollback, until the result is detached. `roll_back` must not refer to the session."""
-    finalizer = weakref.finalize(session, _start, roll_back, loop)
+    start = partial(_start, roll_back, loop)
+    finalizer = weakref.finalize(session, start if loop else process.from_any_thread(start))
     finalizer.atexit = False
     return finalizer
 
