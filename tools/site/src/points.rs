@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use covenant_client::{Link, unix_now};
 use covenant_database::Database;
-use covenant_database::snapshot::{Adoption, Holder, Marker, Point, Recovered};
+use covenant_database::snapshot::{Holder, Marker, Point, Recovered};
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::output::say;
 use covenant_kit::parse::time_text;
 use covenant_kit::table::{Table, column};
 use covenant_proto::v1::{BackupResponse, Stamp};
-use covenant_rules::{Floor, Lineage, UnixMillis};
+use covenant_rules::{Lineage, UnixMillis};
 use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -164,12 +164,12 @@ impl AtPoint {
 
 /// A database that has been recovered to its point.
 pub(crate) struct Recovery<'a> {
-    name: &'a str,
+    pub(crate) name: &'a str,
     /// The identity that it will have.
     pub(crate) identity: Lineage,
-    database: &'a Database,
-    stamp: i64,
-    seed: u128,
+    pub(crate) database: &'a Database,
+    pub(crate) stamp: i64,
+    pub(crate) seed: u128,
 }
 
 /// Fails unless every database is at its point, and names all that are not. It changes nothing.
@@ -223,24 +223,4 @@ pub(crate) async fn check<'a>(
     let failure = Failure::new(Exit::WrongState, "WRONG_POINT", why);
     wrong.is_empty().ok_or(Failure { metadata, ..failure })?;
     Ok(found)
-}
-
-impl Recovery<'_> {
-    /// `former` is the backup's log, and `mark` is above the database's last commit in it.
-    pub(crate) async fn adopt(&self, former: Lineage, mark: Floor) -> Result<(), Failure> {
-        let (stamp, seed) = (self.stamp, self.seed);
-        let adopted = Adoption {
-            stamp,
-            seed,
-            former,
-            mark,
-        }
-        .of_recovered(self.name, self.database)
-        .await;
-        adopted.map_err(|error| {
-            let mut failure = failed(error);
-            failure.message += ". The site is not restored; run the command again";
-            failure
-        })
-    }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use covenant_coordinator::{Site, renew_site};
+use covenant_database::snapshot::Adoption;
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::output::{Output, say};
 use covenant_kit::progress::{Progress, mebibytes};
@@ -14,7 +15,7 @@ use covenant_kit::stop::{Stop, unless_stopped};
 use covenant_kit::temp_dir;
 use covenant_rules::{Lineage, Name, Operator};
 
-use crate::databases::Databases;
+use crate::databases::{Databases, failed};
 use crate::log_file::{check, restore_entry};
 use crate::manifest::{Manifest, damaged};
 use crate::missing::{Missing, Weight};
@@ -182,12 +183,24 @@ impl Checked<'_> {
     }
 
     async fn adopt(&self, site: &Site, names: &[Name]) -> Result<(), Failure> {
-        let mut marks = names.iter().map(|name| site.marks[name]);
-        for (target, mark) in self.targets.iter().zip(&mut marks) {
-            (target.adopt(site.former, mark).await).map_err(|failure| not_restored(failure, &[]))?;
+        let adoption = |name: &Name, stamp, seed| Adoption {
+            stamp,
+            seed,
+            former: site.former,
+            mark: site.marks[name],
+        };
+        let mut names = names.iter();
+        for (one, name) in self.targets.iter().zip(&mut names) {
+            let adopted = adoption(name, one.stamp, one.seed).of_loaded(&one.dumped.name, one.database);
+            (adopted.await).map_err(|error| not_restored(failed(error), &[]))?;
         }
-        for (one, mark) in self.recovered.iter().zip(marks) {
-            one.adopt(site.former, mark).await?;
+        for (one, name) in self.recovered.iter().zip(names) {
+            let adopted = adoption(name, one.stamp, one.seed).of_recovered(one.name, one.database);
+            adopted.await.map_err(|error| {
+                let mut failure = failed(error);
+                failure.message += ". The site is not restored; run the command again";
+                failure
+            })?;
         }
         Ok(())
     }

@@ -4,12 +4,11 @@ use std::fs::File;
 use std::path::PathBuf;
 
 use covenant_database::Database;
-use covenant_database::snapshot::{Adoption, Server};
+use covenant_database::snapshot::Server;
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::progress::mebibytes;
-use covenant_rules::{Floor, Lineage};
+use covenant_rules::Lineage;
 
-use crate::databases::failed;
 use crate::manifest::{Dumped, unreadable};
 use crate::missing::Missing;
 use crate::outline::Outline;
@@ -43,19 +42,6 @@ pub(crate) fn unsuitable(name: &str, why: &str) -> Failure {
 impl Target<'_> {
     pub(crate) fn open(&self) -> Result<File, Failure> {
         File::open(&self.path).map_err(|error| unreadable(&self.path, &error))
-    }
-
-    /// `former` is the backup's log, and `mark` is above the database's last commit in it.
-    pub(crate) async fn adopt(&self, former: Lineage, mark: Floor) -> Result<(), Failure> {
-        let (stamp, seed) = (self.stamp, self.seed);
-        let adopted = Adoption {
-            stamp,
-            seed,
-            former,
-            mark,
-        }
-        .of_loaded(&self.dumped.name, self.database);
-        adopted.await.map_err(failed)
     }
 }
 
