@@ -17,10 +17,11 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from typing import cast
 
 import gevent
 from scripted import eventually
-from sqlalchemy import create_engine, text
+from sqlalchemy import QueuePool, create_engine, text
 from sqlalchemy.orm import Session
 
 from covenant_client import AsyncClient, Client, NeverSent
@@ -150,10 +151,11 @@ def forgets_a_session() -> None:
     sessions = [Session()]
     for engine in engines.values():
         sessions[0].execute(text("INSERT INTO item (id) VALUES (0)"), bind_arguments={"bind": engine})
-    assert all(engine.pool.checkedout() for engine in engines.values())
+    pools = [cast(QueuePool, engine.pool) for engine in engines.values()]
+    assert all(pool.checkedout() for pool in pools)
     for step in (sessions.clear, gc.collect):
         gevent.get_hub().threadpool.apply(step)
-    eventually(lambda: not any(engine.pool.checkedout() for engine in engines.values()))
+    eventually(lambda: not any(pool.checkedout() for pool in pools))
     made.close()
 
 
