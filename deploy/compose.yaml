@@ -2,7 +2,7 @@
 name: covenant
 
 x-covenant: &covenant
-  image: covenant:0.1.6
+  image: covenant:0.2.0
   # The coordinator's service builds the image for all. Do not pull it: an image of this name in a registry is not ours.
   pull_policy: never
   # A server calls abort() when an fsync fails. The kernel does not deliver SIGABRT to process 1, so without an init

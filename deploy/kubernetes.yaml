@@ -29,7 +29,7 @@ spec:
       securityContext: { runAsNonRoot: true, fsGroup: 65532, seccompProfile: { type: RuntimeDefault } }
       containers:
         - name: covenant
-          image: covenant:0.1.6
+          image: covenant:0.2.0
           args:
             - serve
             - --data-dir=/data/c1
@@ -70,7 +70,7 @@ spec:
       securityContext: { runAsNonRoot: true, fsGroup: 65532, seccompProfile: { type: RuntimeDefault } }
       containers:
         - name: covenant
-          image: covenant:0.1.6
+          image: covenant:0.2.0
           args:
             - ledger
             - --name=ledger-a
@@ -114,7 +114,7 @@ spec:
       securityContext: { runAsNonRoot: true, fsGroup: 65532, seccompProfile: { type: RuntimeDefault } }
       containers:
         - name: covenant
-          image: covenant:0.1.6
+          image: covenant:0.2.0
           args:
             - ledger
             - --name=ledger-b

@@ -34,7 +34,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The checks of compatibility build earlier releases from their commits.
+          # The checks of upgrades take the last release from its commit.
           fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-go@v6

@@ -24,7 +24,7 @@ services:
     healthcheck: { test: [CMD, healthcheck.sh, --connect, --innodb_initialized], interval: 2s, start_period: 60s }
 
   coordinator:
-    image: covenant:0.1.6
+    image: covenant:0.2.0
     build: { context: ../.., dockerfile: deploy/Containerfile }
     # An image of this name in a registry is not ours.
     pull_policy: never

@@ -22,7 +22,7 @@
     <dependency>
       <groupId>covenant</groupId>
       <artifactId>covenant-spring-boot-starter</artifactId>
-      <version>0.1.6</version>
+      <version>0.2.0</version>
     </dependency>
     <dependency>
       <groupId>org.postgresql</groupId>

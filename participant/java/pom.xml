@@ -5,7 +5,7 @@
 
   <groupId>covenant</groupId>
   <artifactId>covenant-parent</artifactId>
-  <version>0.1.6</version>
+  <version>0.2.0</version>
   <packaging>pom</packaging>
   <description>The Java libraries of Covenant, a two-phase commit coordinator.</description>
 

@@ -82,7 +82,7 @@ impl<'a> Roster<'a> {
                     (self.database_problem(name)).unwrap_or("its agent is not connected")
                 }
                 (Some(open), Some(_)) => return Ok((name.clone(), open.clone())),
-                _ => "it is no database, or its agent is starting or is older than 0.1.4",
+                _ => "it is no database, or its agent is starting or must be upgraded",
             };
             let why = format!("{name} cannot be part of a snapshot now: {why}");
             let code = "DATABASE_UNAVAILABLE";

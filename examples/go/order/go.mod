@@ -5,7 +5,7 @@ go 1.27.0
 replace covenant.example/covenant.git/participant/go => ../../../participant/go
 
 require (
-	covenant.example/covenant.git/participant/go v0.1.6
+	covenant.example/covenant.git/participant/go v0.2.0
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/jackc/pgx/v5 v5.14.1
 )

@@ -272,7 +272,7 @@ impl Coordinator {
     }
 
     /// Reports what the database remembers of other logs than `own`. `first` says that it has no marks of `own`. A
-    /// coordinator before 0.1.5 gets the report without the evidence, and gives `None`.
+    /// coordinator that takes no evidence gets the report without it, and gives `None`.
     pub(crate) async fn compare_logs(
         &self,
         own: Lineage,

@@ -233,7 +233,7 @@ type OtherLog struct {
 	Log *Lineage `protobuf:"bytes,1,opt,name=log,proto3" json:"log,omitempty"`
 	// The low-water mark that the database has stored for it.
 	LowWater *Floor `protobuf:"bytes,2,opt,name=low_water,json=lowWater,proto3" json:"low_water,omitempty"`
-	// When the marks were last stored, by that coordinator's clock; absent if an agent before 0.1.4 stored them.
+	// When the marks were last stored, by that coordinator's clock; absent if they were stored without a time.
 	Stored *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=stored,proto3" json:"stored,omitempty"`
 	// Whether the database has acknowledged one of its commits.
 	HasCommits bool `protobuf:"varint,4,opt,name=has_commits,json=hasCommits,proto3" json:"has_commits,omitempty"`

@@ -3,7 +3,7 @@ module covenant.example/covenant.git/participant/go/frameworks
 go 1.27.0
 
 require (
-	covenant.example/covenant.git/participant/go v0.1.6
+	covenant.example/covenant.git/participant/go v0.2.0
 	github.com/jackc/pgx/v5 v5.14.1
 	github.com/jmoiron/sqlx v1.4.0
 	github.com/lib/pq v1.12.3

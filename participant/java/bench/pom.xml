@@ -6,7 +6,7 @@
   <parent>
     <groupId>covenant</groupId>
     <artifactId>covenant-parent</artifactId>
-    <version>0.1.6</version>
+    <version>0.2.0</version>
   </parent>
   <artifactId>covenant-bench</artifactId>
   <description>Compares Covenant with Narayana, Atomikos, Seata and Spring's own manager. Start it with the script `run`.</description>

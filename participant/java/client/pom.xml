@@ -6,7 +6,7 @@
   <parent>
     <groupId>covenant</groupId>
     <artifactId>covenant-parent</artifactId>
-    <version>0.1.6</version>
+    <version>0.2.0</version>
   </parent>
   <artifactId>covenant-client</artifactId>
   <description>Runs transactions and sagas on a Covenant coordinator, and reads its events.</description>

@@ -6,7 +6,7 @@
   <parent>
     <groupId>covenant</groupId>
     <artifactId>covenant-parent</artifactId>
-    <version>0.1.6</version>
+    <version>0.2.0</version>
   </parent>
   <artifactId>covenant-spring-boot-starter</artifactId>
   <description>Makes Spring's @Transactional atomic over several databases.</description>

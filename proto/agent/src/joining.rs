@@ -62,7 +62,7 @@ pub trait Steps<E>: Sources<E> {
     /// It returns that incarnation in either case, so the caller must read the row again.
     fn raise(&mut self, last: Option<Row>, counter: u64) -> impl Pending<Incarnation, E>;
     /// Reports what the database remembers of other logs. `is_first` says that it has no marks of this one. Gives the
-    /// incarnation of the coordinator that took the report, or `None` for a coordinator before 0.1.5.
+    /// incarnation of the coordinator that took the report, or `None` if it takes no evidence.
     fn report_other_logs(&mut self, is_first: bool) -> impl Pending<Option<Incarnation>, E>;
     /// Says Hello, and waits until the coordinator has welcomed the agent to this log. Gives the coordinator's
     /// incarnation.

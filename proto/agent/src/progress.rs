@@ -89,7 +89,7 @@ impl Stored {
 }
 
 /// The range of attempts for which the database has stored the [`Partner`]s of every proof that it has deleted. An
-/// agent before 0.1.5 raises the low-water mark without it, which ends the range.
+/// agent that stores no partners raises the low-water mark without it, which ends the range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Coverage {
     /// Its beginning.
@@ -222,7 +222,7 @@ impl Plan {
 pub struct Progress {
     log: Lineage,
     stored: Stored,
-    /// Where the [`Coverage`] begins. `None` with a coordinator before 0.1.5, which names no partners.
+    /// Where the [`Coverage`] begins. `None` with a coordinator that names no partners.
     covered_from: Option<Floor>,
     /// The proofs that were read since the last write, each with its attempt. The next [`Plan`] expects them.
     unchecked: BTreeMap<BranchId, Xid>,

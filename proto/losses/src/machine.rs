@@ -121,7 +121,7 @@ pub(crate) struct Database {
     /// The low-water mark that its agent last reported as stored.
     pub(crate) low_water: Floor,
     /// Whether its agent reports its stored mark each time it wants to delete proofs, so that `low_water` follows it.
-    /// Agents before 0.1.5 do not, and nobody must wait for their marks.
+    /// Nobody must wait for the marks of an agent that does not.
     pub(crate) tells_marks: bool,
     /// The last identity that reported under this name while another held it, if it lacked no commit. A renamed schema
     /// does that.

@@ -40,7 +40,7 @@ const CLOCKS_MS: UnixMillis = 60_000;
 pub struct Remains {
     /// Every commit below it is in this copy of the database.
     pub low_water: Floor,
-    /// When its agent last stored its marks, by that log's clock. `None` if it was an agent before 0.1.4.
+    /// When its agent last stored its marks, by that log's clock. `None` if it stored no time.
     pub stored: Option<UnixMillis>,
     /// Whether it has acknowledged a commit.
     pub has_commits: bool,
@@ -73,11 +73,11 @@ impl Remains {
     }
 }
 
-/// What else a database remembers of one log, since 0.1.5.
+/// What else a database remembers of one log.
 #[derive(Clone, Debug, Default)]
 pub struct Evidence {
-    /// The mark from which on it has stored the partners of every proof that it deleted. `None` if an agent before
-    /// 0.1.5 has stored the low-water mark, so that `partners` may be incomplete.
+    /// The mark from which on it has stored the partners of every proof that it deleted. `None` if an agent that
+    /// stores none has stored the low-water mark, so that `partners` may be incomplete.
     pub since: Option<Floor>,
     /// What it has shared with each other database.
     pub partners: Partners,
@@ -92,9 +92,9 @@ pub struct Evidence {
 pub struct LogsReport {
     /// Those logs. One that is left out is forgotten for this database.
     pub logs: Vec<(Lineage, Remains)>,
-    /// More about each of them. It is empty if the agent is older than 0.1.5.
+    /// More about each of them. It is empty if the agent sends no evidence.
     pub evidence: BTreeMap<Lineage, Evidence>,
-    /// The log that the agent believes to be the coordinator's. `None` if the agent is older than 0.1.5.
+    /// The log that the agent believes to be the coordinator's. `None` if the agent sends no evidence.
     pub joining: Option<Lineage>,
     /// Whether the database has no marks of the coordinator's log yet.
     pub is_first: bool,
@@ -102,7 +102,7 @@ pub struct LogsReport {
 
 impl LogsReport {
     /// Whether this may be another copy than the one that reported before, so that earlier reports must not count. An
-    /// agent before 0.1.5 is never taken for one.
+    /// agent that sends no evidence is never taken for one.
     pub(crate) fn is_new_copy(&self) -> bool {
         self.is_first && self.joining.is_some()
     }
@@ -216,7 +216,7 @@ fn withdrawn(record: &LossRecord) -> LossRecord {
 }
 
 impl OtherLogs {
-    /// Takes the report of an agent before 0.1.5, which has only [`LogsReport::logs`] and [`LogsReport::is_first`].
+    /// Takes a report without evidence, which has only [`LogsReport::logs`] and [`LogsReport::is_first`].
     pub fn note(&mut self, database: &Name, logs: Vec<(Lineage, Remains)>, is_first: bool) {
         let report = LogsReport {
             logs,
@@ -339,7 +339,7 @@ impl OtherLogs {
         let (others, mut dead): (Vec<_>, Vec<_>) = foreign.into_iter().partition(is_others);
         // A log with acknowledged commits is left alone if every database met it only after the own one.
         dead.retain(|(lineage, log)| log.came_first || is_listed(losses, *lineage) || !log.has_commits());
-        // Agents before 0.1.5 close no log, so the newest one always counts, and so does the newest that the own log
+        // Not every agent closes logs, so the newest one always counts, and so does the newest that the own log
         // was restored from. One without times was lost before the upgrade.
         let last = |logs: &[Entry<'_>]| {
             let used = logs.iter().filter(|(_, log)| log.has_commits() && log.has_time());

@@ -202,7 +202,7 @@ fn crates_import_only_whom_they_may() -> Result<()> {
     let (folders, mut graph) = crates()?;
     // Examples are bounded by their folder, and tests may import anything.
     let is_free = |name: &str| {
-        folders[name] == "examples" || ["tests", "compatibility", "soak", "programs"].contains(&name)
+        folders[name] == "examples" || ["tests", "soak", "programs"].contains(&name)
     };
     graph.retain(|name, _| !is_free(name));
     fits(graph, CRATES);

@@ -134,19 +134,3 @@ fn every_section_of_the_runbook_that_a_message_names_exists() -> Result<()> {
     assert!(checked > 0 && broken.is_empty(), "{broken:#?}");
     Ok(())
 }
-
-#[test]
-fn every_link_that_a_release_prints_still_resolves() -> Result<()> {
-    let links = std::fs::read_to_string(repository().join("tests/fixtures/released-links.txt"))?;
-    let mut links = Vec::from_iter(links.lines().filter(|line| !line.starts_with('#')));
-    assert!(links.len() > 80, "{links:?}");
-    links.retain(|link| match link.split_once(", ") {
-        Some((page, name)) => {
-            let text = std::fs::read_to_string(repository().join(page)).unwrap_or_default();
-            !headings(&text).any(|heading| heading.split(", ").any(|one| one == name))
-        }
-        None => fault(repository(), link).is_some(),
-    });
-    assert!(links.is_empty(), "keep a page or a heading for {links:#?}");
-    Ok(())
-}

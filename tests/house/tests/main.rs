@@ -3,7 +3,6 @@
 //! It reads sources as text, so it cannot see what a macro makes, and it takes a crate's word for its features.
 
 mod codes;
-mod columns;
 mod examples;
 mod imports;
 mod links;

@@ -42,8 +42,6 @@ fn reach() -> Result<(String, Vec<String>)> {
         }
     }
     let mut reached = commands(&repository().join(".ci/run"))?;
-    // tests/scripts/check-compatibility runs these by their languages.
-    reached += &commands(&repository().join("tests/compatibility/check-rust"))?;
     while let Some(name) = left.keys().find(|name| names(&reached, name)).cloned() {
         reached += &left.remove(&name).unwrap_or_default();
     }

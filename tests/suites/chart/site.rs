@@ -121,7 +121,7 @@ impl<'a> Site<'a> {
         self.settles().await
     }
 
-    /// Installs the chart of 0.1.5, which runs today's command.
+    /// Installs a chart with an older etcd, which runs today's command.
     pub(crate) async fn install_released(&self, mode: &str) -> Result<()> {
         self.prepare(mode).await?;
         let script = format!(

@@ -38,7 +38,7 @@ impl Operators {
         self.link.ask(timeout, call).await.map(drop)
     }
 
-    /// Says that a site backup is complete. With a coordinator before 0.1.6, the error is [`Error::WrongServer`].
+    /// Says that a site backup is complete. If the coordinator lacks this call, the error is [`Error::WrongServer`].
     pub async fn report_site_backup(
         &self,
         request: ReportSiteBackupRequest,

@@ -42,7 +42,7 @@ deploy/Containerfile.
 
 {{/*
 The image of the etcd members. Takes (list $ THE_STATEFULSET_THAT_RUNS). The one that runs is kept, unless it has never
-worked on all members, or is that of 0.1.5, whose etcd is older.
+worked on all members, or has an older etcd.
 */}}
 {{- define "covenant.etcdImage" -}}
 {{- $ := first . -}}

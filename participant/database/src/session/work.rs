@@ -245,7 +245,7 @@ impl<'a> Work<'a> {
         is_thorough: bool,
     ) -> Result<Vec<BranchId>, Error> {
         let (stored, mut kept, mut unfinished) = (self.progress.stored(), Vec::new(), None);
-        // A coordinator before 0.1.5 cannot answer for single proofs.
+        // A coordinator that names no partners cannot answer for single proofs.
         if !self.progress.rules().has_partners() {
             unfinished = Some(self.coordinator.unfinished().await?);
         }

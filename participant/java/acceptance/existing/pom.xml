@@ -6,7 +6,7 @@
   <parent>
     <groupId>covenant</groupId>
     <artifactId>covenant-acceptance</artifactId>
-    <version>0.1.6</version>
+    <version>0.2.0</version>
   </parent>
   <artifactId>acceptance-existing</artifactId>
   <packaging>pom</packaging>

@@ -6,7 +6,7 @@
   <parent>
     <groupId>covenant</groupId>
     <artifactId>covenant-acceptance</artifactId>
-    <version>0.1.6</version>
+    <version>0.2.0</version>
   </parent>
   <artifactId>acceptance-shop</artifactId>
   <description>Two applications and their tests. They depend on no transaction manager.</description>

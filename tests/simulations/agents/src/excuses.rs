@@ -28,7 +28,7 @@ impl Excuse {
             Self::SecondAccident => "A second accident follows the loss of the log",
             Self::SlowTransaction => "Only a slow transaction of the last seconds is lost",
             Self::PlainCopy => "A plain copy of the log is put back",
-            Self::OlderAgent => "An agent is older than 0.1.5",
+            Self::OlderAgent => "An agent stores no partners",
             Self::QuietDump => "A dump is loaded while applications run",
             Self::LostCorrection => "A dump is loaded during a settlement",
             Self::SlowAgent => "An agent stopped just after a commit",

@@ -36,7 +36,7 @@ pub(crate) async fn load(target: &Target<'_>, program: &Program) -> Result<Vec<M
             piece.insert((at - offset) as usize, b'\n');
         }
     };
-    // The dumps of 0.1.4 have no signature.
+    // A dump may have no signature.
     let last = signature(target.stamp);
     let feed = async |mut input| {
         Ok(send(target, &mut input, edit).await? && input.write_all(last.as_bytes()).await.is_ok())

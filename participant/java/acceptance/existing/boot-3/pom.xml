@@ -6,7 +6,7 @@
   <parent>
     <groupId>covenant</groupId>
     <artifactId>acceptance-existing</artifactId>
-    <version>0.1.6</version>
+    <version>0.2.0</version>
   </parent>
   <artifactId>acceptance-existing-boot-3</artifactId>
   <description>The existing application on Spring Boot 3.5, with the same jar of the starter.</description>

@@ -6,7 +6,7 @@
   <parent>
     <groupId>covenant</groupId>
     <artifactId>acceptance-existing</artifactId>
-    <version>0.1.6</version>
+    <version>0.2.0</version>
   </parent>
   <artifactId>acceptance-existing-boot-4</artifactId>
   <description>The existing application on Spring Boot 4.</description>
