@@ -59,7 +59,7 @@ def main(has_covenant: bool) -> None:
         from covenant_sql import Covenant
         from covenant_sql.sqlalchemy import manage
 
-        manage(Covenant(os.environ["COVENANT_ENDPOINT"], by_name, follow_threads=False))
+        manage(Covenant(os.environ["COVENANT_ENDPOINT"], by_name))
     binds: dict[Any, Any] = dict(zip((Order, *COUNTERS), by_name.values(), strict=False))
     for line in sys.stdin:
         databases, seconds = line.split()

@@ -32,8 +32,8 @@ def imports(file: Path) -> set[str]:
         ("_versions.py", "errors"),
         ("_drivers/*.py", "errors _versions _drivers"),
         ("_core/*.py", "errors _versions _drivers _core"),
-        ("transaction.py", "errors _core _context_variable"),
-        ("runner.py", "errors _core transaction _follow_threads"),
+        ("transaction.py", "errors _core"),
+        ("runner.py", "errors _core transaction"),
     ],
 )
 def test_the_core_imports_no_integration(files: str, allowed: str) -> None:
@@ -54,11 +54,3 @@ def test_the_manual_lists_the_supported_versions() -> None:
     guide = (REPOSITORY / "docs/guides/databases-python.md").read_text()
     section = guide.partition("## Supported versions")[2].partition("\n## ")[0]
     assert set(re.findall(r"[|,] ([\w-]+) (\d[\d.]*)(?=,| \|)", section)) == set(OLDEST.values())
-
-
-def test_every_guide_and_example_chooses_the_plain_rule() -> None:
-    files = [REPOSITORY / "README.md", *REPOSITORY.glob("docs/**/*.md"), *REPOSITORY.glob("examples/python/*.py")]
-    made = [
-        one for file in files for one in re.findall(r"Covenant\(\n(?: .*\n)+|Covenant\(.+|COVENANT = .+", file.read_text())
-    ]
-    assert made and not [one for one in made if not re.search('follow_threads=False|"FOLLOW_THREADS": False', one)]

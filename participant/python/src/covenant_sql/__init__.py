@@ -1,6 +1,6 @@
 """Commits your own SQL in several databases, operations at other participants, and events, all or nothing.
 
-    covenant = Covenant(address, {"orders": orders_pool, "stock": stock_pool}, keys_in="orders", follow_threads=False)
+    covenant = Covenant(address, {"orders": orders_pool, "stock": stock_pool}, keys_in="orders")
     with covenant.transaction(key="order-17") as tx:
         tx.connection("orders").execute("INSERT INTO orders (item) VALUES ('pen')")
         tx.connection("stock").execute("UPDATE stock SET n = n - 1 WHERE item = 'pen'")

@@ -14,13 +14,11 @@ from covenant_client.link import backoff_s
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter
 from covenant_client.waiting import block as _block
 
-from ._core.current import enclosing
 from ._core.formats import new_id
 from ._core.lifecycle import Core
 from ._core.opening import LOCK_TIMEOUT_S as LOCK_TIMEOUT_S
 from ._core.opening import TIMEOUT_S as TIMEOUT_S
 from ._core.setup import Setup
-from ._core.sharing_rule import CHOICES, SharingRule
 from ._core.state import COMMITTED
 from .errors import Aborted, AlreadyDone, Conflict, Error, Misuse, SetupError, Unknown, effect_of
 from .transaction import AsyncTransaction, BaseTransaction, Transaction, _of_block
@@ -64,26 +62,12 @@ class _Base(Generic[Tx]):
         keys_in: str | None = None,
         credentials: Credentials | None = None,
         call_timeout: float = CALL_TIMEOUT_S,
-        follow_threads: bool = True,
-        commit_before_response: bool | None = None,
-        connection_settings: str | None = None,
+        connection_settings: str = "separate",
     ) -> None:
-        if connection_settings not in (None, *CHOICES):
-            raise SetupError("BAD_ARGUMENT", f"connection_settings is {connection_settings!r}; give one of {CHOICES}")
-        if not isinstance(commit_before_response, bool | None):
-            raise SetupError("BAD_ARGUMENT", f"commit_before_response is {commit_before_response!r}; give False or True")
-        if not isinstance(follow_threads, bool):
-            raise SetupError("BAD_ARGUMENT", f"follow_threads is {follow_threads!r}; give False or True")
+        if connection_settings not in ("separate", "shared"):
+            raise SetupError("BAD_ARGUMENT", f'connection_settings is {connection_settings!r}; give "separate" or "shared"')
         self._setup = Setup(coordinator, databases, keys_in, credentials, call_timeout, self._io.is_async)
-        self._setup.sharing_rule = SharingRule(connection_settings)
-        if commit_before_response is not None:
-            self._setup.timing.is_before_response = commit_before_response
-            for source in self._setup.sources.values():
-                source.choose_timing(self._setup.timing)
-        if follow_threads:
-            from ._follow_threads import Followed
-
-            self._setup.entry_kind = Followed
+        self._setup.shares_settings = connection_settings == "shared"
 
     def transaction(
         self,
@@ -116,8 +100,6 @@ class _Base(Generic[Tx]):
         found = _of_block()
         if found is None or (isinstance(found, self._kind) and found._core.setup is self._setup):
             return found
-        if (entry := enclosing()) and entry.is_inherited:
-            return None
         raise Misuse("OTHER_COVENANT", "the open transaction belongs to another Covenant object; use one for the process")
 
     async def _run(
@@ -209,12 +191,7 @@ class Covenant(_Base[Transaction]):
     connection, or a URL. A function's or a URL's connection is closed after each transaction. `keys_in` names the database
     that stores the keys. Nothing is sent before the first transaction.
 
-    Give `follow_threads=False`. A transaction then reaches as far as a context variable does. The default is deprecated: it
-    patches the standard library, so that the threads that a block starts inherit its transaction.
-
-    `commit_before_response` is for a request of FastAPI that has a stream or a background task. With True, its dependencies
-    end in their usual order before the response, until its work is committed. With False, unrelated ones stay open, and a
-    session with one database commits after the response, as without Covenant. The default does that too, and warns once.
+    A transaction reaches as far as a context variable does, so a thread that its block starts is outside it.
     """
 
     _kind, _io = Transaction, BLOCKING

@@ -11,7 +11,6 @@ from covenant.v1.types_pb2 import Event
 
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block
 
-from ._context_variable import DeprecatedCurrent
 from ._core.current import AFTER_ENTER, Entry, binding, enclosing
 from ._core.guard import Connection, connection_of
 from ._core.lifecycle import Core
@@ -26,9 +25,6 @@ if TYPE_CHECKING:
 
 _Self = TypeVar("_Self", bound="BaseTransaction")
 
-CURRENT = DeprecatedCurrent()
-"""Deprecated: use `current`."""
-
 
 def current() -> BaseTransaction | None:
     """The transaction that a framework's work in the calling code must join, whichever `Covenant` it belongs to.
@@ -42,9 +38,7 @@ def current() -> BaseTransaction | None:
 def _of_block() -> BaseTransaction | None:
     """As `current`, for the library's own functions. They refuse the work of any task that outlives its block."""
     entry = enclosing()
-    found: BaseTransaction | None = (
-        entry.use(is_asked_for=True) if entry and (entry.is_binding() or not entry.is_inherited) else None
-    )
+    found: BaseTransaction | None = entry.handle if entry else None
     return found
 
 
@@ -157,11 +151,11 @@ class BaseTransaction:
         handle._scope = self._scope.here()
         return handle
 
-    def _make_current(self, is_with: bool = False) -> Entry:
+    def _make_current(self) -> Entry:
         """Makes it current until `leave` of the result."""
-        return self._core.setup.entry_kind(self).enter(is_with)
+        return Entry(self).enter()
 
-    async def _enter(self, io: Waiter, is_with: bool = False) -> None:
+    async def _enter(self, io: Waiter) -> None:
         if self._was_entered:
             raise Misuse("ENDED", "a transaction runs one block; begin a new one")
         self._was_entered = True
@@ -176,7 +170,7 @@ class BaseTransaction:
             raise Misuse("NESTED", f"a transaction is already open here; {way_out}")
         else:
             await self._core.begin(io)
-        self._entry = self._make_current(is_with)
+        self._entry = self._make_current()
         for note in AFTER_ENTER:
             note(self._entry)
 
@@ -200,7 +194,7 @@ class BaseTransaction:
 def _is_in_block() -> bool:
     """Whether a transaction is open around the calling code. Another thread or process may begin one of its own."""
     entry = enclosing()
-    return bool(entry and entry.state and entry.is_open() and not entry.is_inherited and entry.state.process == os.getpid())
+    return bool(entry and entry.state and entry.is_open() and entry.state.process == os.getpid())
 
 
 class Transaction(BaseTransaction):
@@ -223,7 +217,7 @@ class Transaction(BaseTransaction):
         return block(self._call(BLOCKING, target))
 
     def __enter__(self) -> Transaction:
-        block(self._enter(BLOCKING, is_with=True))
+        block(self._enter(BLOCKING))
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
@@ -248,7 +242,7 @@ class AsyncTransaction(BaseTransaction):
         return await self._call(ASYNCIO, target)
 
     async def __aenter__(self) -> AsyncTransaction:
-        await self._enter(ASYNCIO, is_with=True)
+        await self._enter(ASYNCIO)
         return self
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:

@@ -30,7 +30,7 @@ from covenant_sql.sqlalchemy import manage
 
 from .shop import BOTH, COORDINATOR, by_url, engine_url, insert
 
-covenant = by_url(follow_threads="following" in sys.argv)
+covenant = by_url()
 
 
 def order(item: int) -> None:
@@ -162,7 +162,7 @@ def forgets_a_session() -> None:
 def is_made_many_times() -> None:
     def application(item: int) -> "weakref.ref[Covenant]":
         engines = {name: create_engine(engine_url(name)) for name in BOTH}
-        made = manage(Covenant(COORDINATOR, engines, follow_threads="following" in sys.argv))
+        made = manage(Covenant(COORDINATOR, engines))
         with Session() as session:
             for engine in engines.values():
                 session.execute(text(f"INSERT INTO item (id) VALUES ({item})"), bind_arguments={"bind": engine})

@@ -1,20 +1,14 @@
-"""Random programs with tenants, roles, deferred triggers, full pools and hooks that set nothing.
+"""Random programs with tenants, roles, deferred triggers, full pools and hooks that set nothing."""
 
-`python -m databases.tenant_programs plain|block SEED COUNT` prints what each has seen, with the library that Python finds.
-So it uses only what release 0.1.4 has.
-"""
-
-import json
 import random
-import sys
-from contextlib import closing, nullcontext, suppress
+from contextlib import closing, nullcontext
 
 from django.db import connections, transaction
 from sqlalchemy import create_engine, event
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
-from covenant_sql import Covenant, outside
+from covenant_sql import Covenant, outside, reason_of
 from covenant_sql.sqlalchemy import manage
 
 from .django_shop import setup  # noqa: F401
@@ -101,19 +95,16 @@ def with_django(looks_outside, steps, is_block, seen):
 
 
 def result_of(program, is_block):
-    (kind, is_odd, steps), seen, error = program, [], "failed"
-    with suppress(Exception):
+    (kind, is_odd, steps), seen, error = program, [], None
+    try:
         with_django(is_odd, steps, is_block, seen) if kind == "django" else with_sqlalchemy(
             kind, is_odd, steps, is_block, seen
         )
-        error = None
+    except Exception as failure:
+        error = reason_of(failure) or repr(failure)
     return [error, seen, sorted(line for (line,) in sql("orders", "DELETE FROM books.seen RETURNING line"))]
 
 
 def programs(seed, count):
     dice = random.Random(seed)
     return [program(dice) for _ in range(count)]
-
-
-if __name__ == "__main__":
-    print(json.dumps([result_of(one, sys.argv[1] == "block") for one in programs(*map(int, sys.argv[2:]))]))

@@ -1,11 +1,6 @@
 """Runs the same random program with and without Covenant. The variable SEED chooses other programs."""
 
-import json
-import os
-import subprocess
-import sys
 from contextlib import ExitStack, nullcontext
-from pathlib import Path
 
 import pytest
 from django.test import modify_settings, override_settings
@@ -28,7 +23,6 @@ from .test_orm_random import RUNS, dice  # noqa: F401
 # ruff: noqa: F811
 pytestmark = pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")
 SESSIONS = ("engines", "connections", "twophase")
-RELEASES = ("c4536543", "a3990fa2")
 
 
 def assert_same(ours, plain, program):
@@ -114,21 +108,6 @@ def test_django_with_tenants(dice, backend):
             assert Aliases(ours, "stock", outside).run(program) == Aliases(plain, "plain_stock", nullcontext).run(program)
 
 
-def results(mode, count, library=None):
-    tests = Path(__file__).parents[1]
-    command = [sys.executable, "-m", "databases.tenant_programs", mode, str(SEED), str(count)]
-    path = os.pathsep.join(map(str, [*([library] if library else ()), tests]))
-    return json.loads(subprocess.check_output(command, env={**os.environ, "PYTHONPATH": path}))
-
-
-def library_of(release, folder):
-    root = Path(__file__).parents[4]
-    files = subprocess.check_output(["git", "-C", root, "archive", f"{release}:participant/python/src"])
-    folder.mkdir()
-    subprocess.run(["tar", "-xC", folder], input=files, check=True)
-    return folder
-
-
 @pytest.mark.parametrize("kind", ["no hook", "django"])
 @pytest.mark.parametrize("harmless", [LOOK, "SET LOCAL work_mem TO DEFAULT"])
 def test_a_statement_that_changes_no_setting_gives_no_trigger_a_later_tenant(kind, harmless):
@@ -141,21 +120,16 @@ def test_a_statement_that_changes_no_setting_gives_no_trigger_a_later_tenant(kin
         sql("orders", "DROP SCHEMA books CASCADE")
 
 
-def test_what_was_right_on_a_release_is_right_today(tmp_path):
+def test_a_deferred_trigger_gets_the_settings_of_its_rows_or_nothing_commits():
     sql("orders", SCHEMA)
     try:
-        plain, today = (results(mode, count := 6 * RUNS) for mode in ("plain", "block"))
-        released = [results("block", count, library_of(one, tmp_path / one)) for one in RELEASES]
+        results = [(one, result_of(one, False), result_of(one, True)) for one in programs(SEED, 6 * RUNS)]
     finally:
         sql("orders", "DROP SCHEMA books CASCADE")
-    for program, right, ours, *theirs in zip(programs(SEED, count), plain, today, *released, strict=True):
+    for program, right, ours in results:
+        assert right[0] is None, program
+        assert ours in (right, ["OTHER_SETTINGS", right[1], []]), program
         # Only a trigger whose rows have several settings cannot get them.
         seen = {(line[0], line[4:]) for line in right[2]}
-        is_mixed = len(seen) > len(dict(seen))
-        assert right[0] is None, program
-        assert ours[:2] == right[:2], program
-        assert ours == right or (is_mixed and right not in theirs), program
-    # Each release is right on some programs and wrong on others, so each was really run.
-    for theirs in released:
-        counts = [sum(one == right for one, right in zip(run, plain, strict=True)) for run in (theirs, today)]
-        assert 0 < counts[0] < counts[1]
+        assert ours == right or len(seen) > len(dict(seen)), program
+    assert len(results) / 2 < sum(ours == right for _, right, ours in results) < len(results)

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from contextvars import copy_context
 from io import StringIO
 from pathlib import Path
 from typing import Any
@@ -48,7 +49,7 @@ def closed_connections() -> Iterator[None]:
 
 def in_thread(work: Callable[[], object]) -> BaseException | None:
     with ThreadPoolExecutor(1) as threads:
-        error = threads.submit(work).exception()
+        error = threads.submit(copy_context().run, work).exception()
         threads.submit(connections.close_all)
     return error
 
@@ -352,7 +353,7 @@ def test_another_thread_may_read_but_not_write() -> None:
         connections.close_all()
 
     with transaction.atomic():
-        later = threading.Thread(target=write_later)
+        later = threading.Thread(target=copy_context().run, args=[write_later])
         later.start()
     has_committed.set()
     later.join()

@@ -4,13 +4,13 @@ from contextlib import contextmanager, nullcontext, suppress
 from itertools import islice
 
 import pytest
+from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, IntegrityError, OperationalError, connections, transaction
 from django.db.transaction import TransactionManagementError
 from django.test import override_settings
 
 from covenant_sql import Misuse, Unknown, effect_of, reason_of
 from covenant_sql.django import covenant
-from covenant_sql.django._rollback_flags import _warn_once
 
 from .django_shop import setup  # noqa: F401
 from .django_shop.models import ALIASES, Item, create
@@ -97,36 +97,33 @@ def marks_another_alias():
         transaction.set_rollback(True)
 
 
-@pytest.mark.parametrize("choice", [True, False, None])
 @pytest.mark.parametrize(
-    ("work", "if_shared", "otherwise"),
+    ("work", "expected"),
     [
-        (lambda: catches("create"), [], [1]),
-        (lambda: catches("bulk_create"), [], [1]),
-        (lambda: catches("create", transaction.atomic), [1], [1]),
-        (marks_another_alias, [1], []),
-        (lambda: transaction.set_rollback(True), [], []),
+        (lambda: catches("create"), [1]),
+        (lambda: catches("bulk_create"), [1]),
+        (lambda: catches("statement"), [1]),
+        (lambda: catches("create", transaction.atomic), [1]),
+        (marks_another_alias, []),
+        (lambda: transaction.set_rollback(True), []),
     ],
 )
-def test_a_setting_shares_the_flag_and_its_absence_is_logged_where_it_matters(caplog, choice, work, if_shared, otherwise):
-    _warn_once.cache_clear()
-    with override_settings(COVENANT={"COORDINATOR": COORDINATOR, "SHARED_ROLLBACK": choice}):
-        for _ in range(2):
-            with transaction.atomic():
-                create(1)
-                work()
-            assert items() == [if_shared if choice else otherwise] * 2
-            for alias in ALIASES:
-                Item.objects.using(alias).delete()
-    assert caplog.text.count("set SHARED_ROLLBACK") == (choice is None and if_shared != otherwise)
-
-
-def test_a_caught_error_of_a_cursor_is_logged_too(caplog):
-    _warn_once.cache_clear()
-    with transaction.atomic("stock"), suppress(IntegrityError):
+def test_a_caught_error_and_a_rollback_flag_count_for_their_own_alias(work, expected):
+    with transaction.atomic():
         create(1)
-        FAILURES["statement"]("default")
-    assert (items(), caplog.text.count("set SHARED_ROLLBACK")) == ([[1], [1]], 1)
+        work()
+    assert items() == [expected] * 2
+
+
+@pytest.mark.parametrize("key", ["SHARED_ROLLBACK", "FOLLOW_THREADS"])
+def test_an_unknown_setting_is_refused_by_its_name(key):
+    with (
+        override_settings(COVENANT={"COORDINATOR": COORDINATOR, key: False}),
+        pytest.raises(ImproperlyConfigured, match=f"no key {key}"),
+        transaction.atomic(),
+    ):
+        create(1)
+    assert items() == NOTHING
 
 
 def test_a_call_of_a_function_counts_as_work():

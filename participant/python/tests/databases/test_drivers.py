@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 import subprocess
 import sys
@@ -23,12 +22,12 @@ import psycopg2.pool
 import pymysql
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
-from psycopg_pool import ConnectionPool
+from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from pymysql.constants.CLIENT import MULTI_STATEMENTS
 from scripted import TIMEOUT_S, Scripted, eventually
 
 from covenant_client.waiting import BLOCKING, block
-from covenant_sql import Aborted, Conflict, Covenant, Misuse, SetupError, Transaction, outside
+from covenant_sql import Aborted, AsyncCovenant, Conflict, Covenant, Misuse, SetupError, Transaction, outside
 from covenant_sql._core import opening as _opening
 from covenant_sql._core.sources import Lease, Source
 from covenant_sql.testing import test_mode
@@ -370,21 +369,32 @@ def test_a_conflict_is_one_with_every_driver(shop: Covenant) -> None:
                 row(tx, database, "SELECT n FROM item FOR UPDATE NOWAIT")
 
 
-def test_a_pool_that_is_used_directly_works_and_warns_once(pool: ConnectionPool, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_pool_that_is_used_directly_fails_the_transaction(pool: ConnectionPool) -> None:
     pools: list[Any] = [pool, psycopg2.pool.ThreadedConnectionPool(1, 2, ORDERS)]
     for item, one in enumerate(pools):
-        caplog.clear()
-        with Covenant(COORDINATOR, {"orders": one}).transaction() as tx:
+        covenant = Covenant(COORDINATOR, {"orders": one})
+        with pytest.raises(Misuse, match=r"NOT_JOINED.*manage\(\).*outside\(\)"), covenant.transaction() as tx:
+            insert(tx, 9, ("orders",))
+            with suppress(Misuse):
+                one.getconn()
+        with covenant.transaction() as tx, ThreadPoolExecutor(1) as threads:
+            one.putconn(threads.submit(one.getconn).result())
             with outside():
                 one.putconn(one.getconn())
-            assert not caplog.records
-            for _ in range(2):
-                one.putconn(one.getconn())
             insert(tx, item, ("orders",))
-        assert [(record.levelno, "used directly" in record.message) for record in caplog.records] == [
-            (logging.WARNING, True)
-        ]
+        one.putconn(one.getconn())
     assert items()[0] == [0, 1]
+
+
+def test_a_pool_for_asyncio_that_is_used_directly_fails_the_transaction() -> None:
+    async def main() -> None:
+        async with AsyncConnectionPool(ORDERS, min_size=1, open=False) as pool:
+            with pytest.raises(Misuse, match="NOT_JOINED"):
+                async with AsyncCovenant(COORDINATOR, {"orders": pool}).transaction(), pool.connection() as connection:
+                    await connection.execute("INSERT INTO item (id) VALUES (1)")
+
+    asyncio.run(main())
+    assert items() == [[], []]
 
 
 def test_the_threads_of_anyio_and_asgiref_join() -> None:
@@ -411,16 +421,14 @@ def test_the_threads_of_anyio_and_asgiref_join() -> None:
     assert async_to_sync(main)(covenant.current) == [None] * 4
 
 
-def test_the_greenlets_of_gevent_join() -> None:
+def test_a_greenlet_of_gevent_joins_only_with_the_handle() -> None:
     program = f"""
 from gevent import monkey; monkey.patch_all()
-import gevent, gevent.pool, covenant_sql
+import gevent, covenant_sql
 covenant = covenant_sql.Covenant({COORDINATOR!r}, {{"orders": {ORDERS!r}}})
-unrelated = gevent.spawn(covenant.current)
 with covenant.transaction() as tx:
-    assert [gevent.spawn(covenant.current).get(), *gevent.pool.Pool(2).map(lambda _: covenant.current(), [1])] == [tx] * 2
-    gevent.spawn(lambda: covenant.current().connection("orders").execute("INSERT INTO item (id) VALUES (1)")).get()
-assert unrelated.get() is gevent.spawn(covenant.current).get() is None
+    assert gevent.spawn(covenant.current).get() is None
+    gevent.spawn(lambda: tx.connection("orders").execute("INSERT INTO item (id) VALUES (1)")).get()
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=3 * TIMEOUT_S)
     assert items() == [[1], []]

@@ -7,15 +7,16 @@ import httpx
 import pytest
 from fastapi import APIRouter, BackgroundTasks, Depends, FastAPI, responses
 from fastapi.responses import FileResponse, StreamingResponse
-from sqlalchemy import event, text
+from fastapi.testclient import TestClient
+from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session, scoped_session
 
-from covenant_sql import AsyncCovenant, Covenant, SetupError
+from covenant_sql import AsyncCovenant, Covenant, Misuse
 from covenant_sql.sqlalchemy import manage
 
-from .orm import INSERT, MODELS, Cancelled, InOrders, InStock, Order, async_engines, place
-from .shop import BOTH, COORDINATOR, items, sql
+from .orm import INSERT, MODELS, InOrders, InStock, Order, async_engines, place
+from .shop import BOTH, COORDINATOR, items
 from .test_orm_commits import seats  # noqa: F401
 from .test_orm_escapes import engines_of
 from .test_orm_frameworks import app, dependencies_of, post, statuses  # noqa: F401
@@ -28,43 +29,10 @@ def later(way, tasks, work):
     return tasks.add_task(work) if way == "task" else StreamingResponse(str(work()) for _ in range(1))
 
 
-@pytest.mark.parametrize("database", BOTH)
-@pytest.mark.parametrize("way", ["task", "stream"])
-@pytest.mark.parametrize("fails", [False, True])
-def test_one_database_keeps_fastapis_order(app, database, way, fails):
-    def run(engine):
-        api, seen = FastAPI(), []
-
-        def committing():
-            with Session(engine) as session:
-                event.listen(session, "after_commit", lambda _: seen.append("commit"))
-                yield session
-                session.commit()
-
-        @api.post("/")
-        def order(tasks: BackgroundTasks, session=Depends(committing)):
-            def write(item):
-                session.execute(INSERT, {"id": item})
-                seen.append(items())
-                if fails and item == 2:
-                    raise Cancelled
-
-            write(1)
-            return later(way, tasks, lambda: write(2))
-
-        sql(database, "DELETE FROM item")
-        return statuses(api, "/"), seen, items()[BOTH.index(database)]
-
-    with engines_of() as plain:
-        assert run(plain[database]) == (ours := run(app.engines[database]))
-    assert ours[2] == ([] if fails else [1, 2])
-
-
 @pytest.mark.usefixtures("seats")
 @pytest.mark.parametrize("holder", ["session", "unmanaged", "connection"])
 @pytest.mark.parametrize("way", ["task", "stream", "generator", "complete"])
-@pytest.mark.parametrize("choice", [True, False, None])
-def test_the_application_chooses_whether_one_database_commits_before_the_response(caplog, holder, way, choice):
+def test_one_database_commits_before_the_response(holder, way):
     api, seen = FastAPI(), []
 
     def committing(item: int):
@@ -85,19 +53,16 @@ def test_the_application_chooses_whether_one_database_commits_before_the_respons
     api.post("/{item}", dependencies=[Depends(committing)])(generator if way == "generator" else order)
     with engines_of() as engines:
         engine = engines["orders"]
-        covenant = Covenant(COORDINATOR, {"orders": engine}, commit_before_response=choice)
+        covenant = Covenant(COORDINATOR, {"orders": engine})
         if holder != "unmanaged":
             manage(covenant)
-        assert (statuses(api, "/0"), "commit_before_response" in caplog.text) == ([200], False)
-        assert statuses(api, "/1", "/2") == [200, 500 if choice or way == "complete" else 200]
-    assert seen[1:] == ([] if way == "complete" else [[1]] if choice else [[], [1]])
-    assert (items(), caplog.text.count("commit_before_response")) == ([[1], []], choice is None and way != "complete")
+        assert statuses(api, "/0", "/1", "/2") == [200, 200, 500]
+    assert (seen[1:], items()) == ([] if way == "complete" else [[1]], [[1], []])
 
 
-@pytest.mark.parametrize("choice", [True, False, None])
-def test_a_later_dependency_loses_no_write_and_can_veto_if_all_end_in_order(app, caplog, choice):
+@pytest.mark.parametrize("cure", ["complete", "function"])
+def test_a_later_dependency_loses_no_write_and_can_veto(app, cure):
     state = SimpleNamespace()
-    manage(Covenant(COORDINATOR, app.engines, commit_before_response=choice))
 
     def committing():
         with app.sessions() as state.session:
@@ -109,14 +74,40 @@ def test_a_later_dependency_loses_no_write_and_can_veto_if_all_end_in_order(app,
         place(state.session, item + 1)
         assert item == 1
 
-    @(api := FastAPI()).post("/{item}", dependencies=[Depends(committing), Depends(audit)])
+    later = Depends(audit, scope="function" if cure == "function" else None)
+
+    @(api := FastAPI()).post("/{item}", dependencies=[Depends(committing), later])
     def order(item: int, tasks: BackgroundTasks):
         place(state.session, item)
-        tasks.add_task(int)
+        if cure != "complete":
+            tasks.add_task(int)
 
-    expected = ([200, 500], [[1, 2]] * 2) if choice else ([200, 200], [[1, 2, 3]] * 2)
-    assert (statuses(api, "/1", "/3"), items()) == expected
-    assert caplog.text.count("commit_before_response") == (choice is None)
+    assert (statuses(api, "/1", "/3"), items()) == ([200, 500], [[1, 2]] * 2)
+
+
+@pytest.mark.parametrize("way", ["task", "stream"])
+@pytest.mark.parametrize("has_third", [False, True])
+def test_a_later_dependency_without_work_is_refused_before_any_commit(app, way, has_third):
+    api, seen, committing = FastAPI(), [], dependencies_of(app)["with_commit"]
+
+    def lock():
+        yield
+
+    def third():
+        with Session(app.engines["orders"]) as session:
+            if has_third:
+                session.add(Order(id=2))
+            yield session
+            session.commit()
+
+    @api.post("/")
+    def order(tasks: BackgroundTasks, session=Depends(committing), _=Depends(lock), __=Depends(third)):
+        place(session)
+        return later(way, tasks, lambda: seen.append("ran"))
+
+    with pytest.raises(Misuse, match=r'DEPENDENCY_ORDER.*declare lock before.*scope="function"') as raised:
+        TestClient(api).post("/")
+    assert (raised.value.effect, seen, items()) == ("nothing", [], [[], []])
 
 
 def test_a_tasks_write_commits_although_an_earlier_dependency_had_to_end_too(app):
@@ -136,9 +127,6 @@ def test_a_tasks_write_commits_although_an_earlier_dependency_had_to_end_too(app
 
 def test_a_tasks_write_commits_after_an_early_commit_of_one_database(app):
     api = FastAPI()
-    with pytest.raises(SetupError, match="give False or True"):
-        Covenant(COORDINATOR, app.engines, commit_before_response="false")
-    manage(Covenant(COORDINATOR, app.engines, commit_before_response=True))
 
     def committing():
         with Session(app.engines["stock"]) as session, session.begin():
@@ -197,13 +185,15 @@ def test_later_writes_commit_if_the_dependency_did(app, name, way):
 
 @pytest.mark.parametrize("name", STYLES)
 @pytest.mark.parametrize("databases", [BOTH[:1], BOTH])
-def test_an_unrelated_dependency_ends_after_the_response(app, tmp_path, name, databases):
+def test_an_unrelated_dependency_must_come_first_to_outlast_the_response(app, tmp_path, name, databases):
     api, dependency, path = FastAPI(), dependencies_of(app)[name], tmp_path / "invoice"
 
     async def invoice():
         path.write_text("paid")
-        yield path
-        path.unlink()
+        try:
+            yield path
+        finally:
+            path.unlink()
 
     @api.post("/1")
     def first(file=Depends(invoice), session=Depends(dependency)):
@@ -216,8 +206,8 @@ def test_an_unrelated_dependency_ends_after_the_response(app, tmp_path, name, da
         return str(file)
 
     api.include_router(router, default_response_class=FileResponse)
-    assert [response.text for response in post(api, "/1", "/2")] == ["paid", "paid"]
-    assert (items(), path.exists()) == ([[1, 2] * (one in databases) for one in BOTH], False)
+    assert [response.text for response in post(api, "/1", "/2")] == ["paid", "Internal Server Error"]
+    assert (items(), path.exists()) == ([[1] * (one in databases) for one in BOTH], False)
 
 
 def test_a_unit_of_work_under_asyncio():
@@ -236,7 +226,7 @@ def test_a_unit_of_work_under_asyncio():
         yield
         seen.append("ended")
 
-    @api.post("/", dependencies=[Depends(committing), Depends(unrelated)])
+    @api.post("/", dependencies=[Depends(unrelated), Depends(committing)])
     async def order(tasks: BackgroundTasks, made=Depends(repository)):
         place(made.session, 1)
         tasks.add_task(lambda: seen.append(items()))
@@ -267,7 +257,7 @@ def test_a_dependency_inside_a_block_ends_inside_it(app):
         with app.sessions() as session:
             yield session
 
-    api = FastAPI(dependencies=[Depends(transaction), Depends(audit)])
+    api = FastAPI(dependencies=[Depends(transaction), Depends(audit, scope="function")])
 
     @api.post("/{item}")
     def order(item: int, tasks: BackgroundTasks, session=Depends(closing)):
@@ -279,7 +269,7 @@ def test_a_dependency_inside_a_block_ends_inside_it(app):
     assert (statuses(api, "/1", "/2"), items()) == ([200, 500], [[1], [1, 9]])
 
 
-def test_another_session_with_one_database_keeps_its_order(app):
+def test_a_session_that_only_a_task_uses_must_come_first(app):
     api = FastAPI()
 
     def journal():
@@ -288,12 +278,16 @@ def test_another_session_with_one_database_keeps_its_order(app):
             if session.in_transaction():
                 session.commit()
 
-    @api.post("/")
-    def order(tasks: BackgroundTasks, session=Depends(dependencies_of(app)["with_commit"]), other=Depends(journal)):
+    @api.post("/last")
+    def last(tasks: BackgroundTasks, session=Depends(dependencies_of(app)["with_commit"]), other=Depends(journal)):
         place(session)
         tasks.add_task(other.add, Order(id=2))
 
-    assert (statuses(api, "/"), items()) == ([200], [[1, 2], [1]])
+    @api.post("/first")
+    def first(tasks: BackgroundTasks, other=Depends(journal), session=Depends(dependencies_of(app)["with_commit"])):
+        last(tasks, session, other)
+
+    assert (statuses(api, "/last", "/first"), items()) == ([500, 200], [[1, 2], [1]])
 
 
 def test_a_handler_that_is_a_stream_begins_after_the_commit(app):

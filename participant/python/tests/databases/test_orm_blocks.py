@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from typing import Any
 
 import pytest
@@ -100,14 +99,17 @@ def test_connections_of_a_managed_engine_join(managed: App) -> None:
     assert items() == [[2, 4], [2, 4]]
 
 
-def test_a_connection_of_an_engine_that_is_only_given_stays_outside(caplog: pytest.LogCaptureFixture) -> None:
-    with application(is_managed=False) as app, suppress(Cancelled), app.covenant.transaction():
-        for item in (1, 2):
-            with app.engines["orders"].begin() as connection:
-                connection.execute(INSERT, {"id": item})
-        raise Cancelled
-    assert items() == [[1, 2], []]
-    assert [record.levelno for record in caplog.records if "manage()" in record.message] == [logging.WARNING]
+def test_a_connection_of_an_engine_that_is_only_given_is_refused() -> None:
+    with application(is_managed=False) as app, app.engines["orders"].connect() as earlier:
+        for connect in (app.engines["orders"].connect, lambda: nullcontext(earlier)):
+            with pytest.raises(Misuse, match=r"NOT_JOINED.*manage\(\).*outside\(\)"), app.covenant.transaction() as tx:
+                insert(tx, 1)
+                with suppress(Exception), connect() as connection:
+                    connection.execute(INSERT, {"id": 2})
+                    connection.commit()
+        with app.covenant.transaction(), outside(), app.engines["orders"].begin() as connection:
+            connection.execute(INSERT, {"id": 3})
+    assert items() == [[3], []]
 
 
 def test_what_was_taken_before_the_block_joins(managed: App) -> None:

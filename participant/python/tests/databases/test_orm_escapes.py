@@ -169,12 +169,12 @@ def test_a_managed_engine_of_another_covenant_is_refused() -> None:
     assert items() == [[3], [3]]
 
 
-def test_an_engine_that_is_only_given_to_another_covenant_is_reported(caplog: pytest.LogCaptureFixture) -> None:
-    with application(is_managed=False) as app, by_url().transaction():
-        for item in (1, 2):
-            with app.sessions.begin() as session:
-                session.add(Order(id=item))
-    assert (items(), caplog.text.count("another Covenant")) == ([[1, 2], []], 1)
+def test_an_engine_that_is_only_given_to_another_covenant_is_refused() -> None:
+    with application(is_managed=False) as app, pytest.raises(Misuse, match="OTHER_COVENANT"), by_url().transaction() as tx:
+        insert(tx, 1)
+        with suppress(Misuse), app.sessions.begin() as session:
+            session.add(Order(id=2))
+    assert items() == [[], []]
 
 
 def test_a_session_cannot_span_two_covenants() -> None:

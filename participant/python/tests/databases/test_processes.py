@@ -24,7 +24,7 @@ def live(words: str, **variables: str) -> str:
     return python("-m", "databases.lives", *words.split(), **variables)
 
 
-@pytest.mark.parametrize("options", ["", "following", "gevent", "gevent-in-child"])
+@pytest.mark.parametrize("options", ["", "gevent", "gevent-in-child"])
 def test_workers_that_are_forked_after_a_read_commit_and_exit(options: str) -> None:
     live(f"forks_after_a_read {options}")
     assert items() == ALL
@@ -45,8 +45,7 @@ def test_a_child_is_refused_if_grpcio_was_told_not_to_support_forks() -> None:
     assert "make the first call after the fork" in live("forks_without_support", GRPC_ENABLE_FORK_SUPPORT="0")
 
 
-@pytest.mark.parametrize("options", ["", "following"])
-def test_other_greenlets_run_during_a_commit(options: str, proxy: Scripted) -> None:
+def test_other_greenlets_run_during_a_commit(proxy: Scripted) -> None:
     together = threading.Barrier(8)
 
     def execute(request: bytes, context: grpc.ServicerContext) -> bytes:
@@ -54,7 +53,7 @@ def test_other_greenlets_run_during_a_commit(options: str, proxy: Scripted) -> N
         return proxy.forward("Execute")(request, context)
 
     proxy.play("Execute", execute)
-    live(f"commits_in_greenlets gevent {options}", COVENANT_ENDPOINT=proxy.url)
+    live("commits_in_greenlets gevent", COVENANT_ENDPOINT=proxy.url)
     assert items() == ALL
 
 
@@ -69,7 +68,7 @@ def test_a_timeout_of_gevent_interrupts_a_call(proxy: Scripted) -> None:
     assert items() == ALL
 
 
-@pytest.mark.parametrize("options", ["", "following", "gevent"])
+@pytest.mark.parametrize("options", ["", "gevent"])
 def test_an_application_that_is_dropped_leaves_nothing(options: str) -> None:
     live(f"is_made_many_times {options}")
     assert items() == ALL

@@ -1,4 +1,4 @@
-"""With `follow_threads=False`, work outside the transaction's reach is as it would be without the library."""
+"""Work outside the transaction's reach is as it would be without the library."""
 
 import queue
 import threading
@@ -14,11 +14,10 @@ from asgiref.sync import async_to_sync, sync_to_async
 from fastapi import Depends, FastAPI
 from scripted import TIMEOUT_S
 
-from covenant_sql import Covenant, Misuse
-from covenant_sql.sqlalchemy import manage
+from covenant_sql import Misuse
 
 from .orm import App, Cancelled, application, place
-from .shop import COORDINATOR, insert, items
+from .shop import insert, items
 from .test_django_processes import PROJECT, python
 from .test_orm_frameworks import statuses
 
@@ -26,7 +25,6 @@ from .test_orm_frameworks import statuses
 @pytest.fixture
 def app() -> Iterator[App]:
     with application(pool_size=2) as app:
-        app.covenant = manage(Covenant(COORDINATOR, app.engines, follow_threads=False))
         yield app
 
 
@@ -88,9 +86,7 @@ def test_a_handler_of_fastapi_joins_the_block_of_its_dependency(app: App, caplog
 
 def test_a_thread_of_django_has_its_own_transactions() -> None:
     program = f"""
-import concurrent.futures, contextvars, sys
-from {PROJECT} import settings
-settings.COVENANT["FOLLOW_THREADS"] = False
+import concurrent.futures, contextvars
 from {PROJECT} import setup, models
 from django.db import transaction
 from covenant_sql.django import covenant
@@ -104,7 +100,6 @@ with concurrent.futures.ThreadPoolExecutor(1) as threads:
     with transaction.atomic():
         print(threads.submit(covenant.current().connection, "stock").exception().code)
         transaction.set_rollback(True)
-assert "covenant_sql._follow_threads" not in sys.modules
 """
     assert (python("-c", program).split(), items()) == (["OTHER_THREAD"] * 2, [[2, 3]] * 2)
 

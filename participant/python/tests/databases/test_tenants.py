@@ -240,8 +240,8 @@ def test_djangos_outside_runs_what_allows_no_transaction(notes, is_pooled):
     assert sql("orders", "SELECT count(*) FROM pg_indexes WHERE schemaname = 'tenants'") == [(2 - is_pooled,)]
 
 
-@pytest.mark.parametrize(("choice", "later", "warnings"), [(None, None, 2), ("separate", None, 0), ("shared", "red", 0)])
-def test_a_local_setting_holds_for_the_block_by_choice(notes, caplog, choice, later, warnings):
+@pytest.mark.parametrize(("choice", "later"), [("separate", None), ("shared", "red")])
+def test_a_local_setting_holds_for_the_block_by_choice(notes, choice, later):
     engine = create_engine(url_for("psycopg"))
     with (
         manage(Covenant(COORDINATOR, {"orders": engine}, connection_settings=choice)).transaction(),
@@ -261,15 +261,13 @@ def test_a_local_setting_holds_for_the_block_by_choice(notes, caplog, choice, la
             with outside():
                 assert on_default(f"SELECT ({VISIBLE.text} LIMIT 1)") == (None if choice == "shared" else "red")
         assert [on_default(f"SELECT ({VISIBLE.text} LIMIT 1)") for _ in range(2)] == [later] * 2
-    assert caplog.text.count("without the local value of shop.owner") == warnings
 
 
-def test_a_listener_that_sets_the_tenant_again_gets_no_warning(notes, caplog):
+def test_a_listener_that_sets_the_tenant_does_so_again_after_a_commit(notes):
     with application() as app, app.covenant.transaction(), listening(app.engines["orders"])(info={"of": "red"}) as session:
         for _ in range(2):
             assert session.scalar(VISIBLE) == "red"
             session.commit()
-    assert "local value" not in caplog.text
 
 
 def test_the_error_gives_a_tenants_role_its_grants():

@@ -20,8 +20,6 @@ ENTRY: ContextVar[Entry | None] = ContextVar("covenant_transaction", default=Non
 class Entry:
     """Makes a transaction or a child current from `enter` to `leave`. Without a `handle`, code works outside any."""
 
-    is_inherited = False
-    """The thread or task was started in the transaction's block. Only `follow_threads` makes such an entry."""
     was_left = False
     before: Entry | None = None
     _token: Token[Entry | None] | None = None
@@ -30,28 +28,16 @@ class Entry:
         self.handle = handle
         self.state: State | None = handle._core.state if handle else None
 
-    def enter(self, is_with: bool = False) -> Entry:
-        """Makes this entry current. `is_with` says that a `with` statement of the application does so."""
+    def enter(self) -> Entry:
+        """Makes this entry current."""
         self.before, self._token = ENTRY.get(), ENTRY.set(self)
         return self
 
     def leave(self) -> None:
         """Makes current what was before. Any context may call it, and more than once."""
         self.was_left = True
-        if Entry.innermost() is self:
+        if enclosing() is self:
             ENTRY.set(self.before)
-
-    @staticmethod
-    def innermost() -> Entry | None:
-        """The current entry. A block that has ended stays current only in copies of its context, to refuse late work."""
-        if not ((entry := ENTRY.get()) and entry.was_left):
-            return entry
-        # A token works only in the context that made it. A generator's block may have ended in another one.
-        with suppress(ValueError, RuntimeError):
-            while (entry := ENTRY.get()) and entry.was_left and (token := entry._token):
-                ENTRY.reset(token)
-                entry.before = entry._token = None
-        return entry
 
     def is_lost(self) -> bool:
         """Whether the calling context lacks this entry's transaction, so that work in the block may have run outside it."""
@@ -67,28 +53,27 @@ class Entry:
         """Whether work must join the entry's transaction or fail. Once that has committed, later work cannot split it."""
         return bool(self.state and self.state.outcome != COMMITTED)
 
-    def use(self, is_asked_for: bool = False) -> Any:
-        """The handle, for work that is about to join, or for the application that has asked for it."""
-        return self.handle
-
-
-KINDS: list[type[Entry]] = [Entry]
-"""The kinds of entries in this process. `follow_threads` adds one, which also understands the plain kind."""
-
 
 def enclosing() -> Entry | None:
-    """The innermost entry around the calling code. Its transaction may have ended."""
-    return KINDS[-1].innermost()
+    """The current entry. A block that has ended stays current only in copies of its context, to refuse late work."""
+    if not ((entry := ENTRY.get()) and entry.was_left):
+        return entry
+    # A token works only in the context that made it. A generator's block may have ended in another one.
+    with suppress(ValueError, RuntimeError):
+        while (entry := ENTRY.get()) and entry.was_left and (token := entry._token):
+            ENTRY.reset(token)
+            entry.before = entry._token = None
+    return entry
 
 
 def is_outside_on_purpose() -> bool:
     """Whether the calling code is in the block of `outside`."""
-    return bool((entry := enclosing()) and not (entry.state or entry.is_inherited))
+    return bool((entry := enclosing()) and not entry.state)
 
 
 def binding() -> Any:
     """The handle of the transaction that work in the calling code must join, or None."""
-    return entry.use() if (entry := enclosing()) and entry.is_binding() else None
+    return entry.handle if (entry := enclosing()) and entry.is_binding() else None
 
 
 @contextmanager
@@ -99,7 +84,7 @@ def outside() -> Iterator[None]:
     with ExitStack() as stack:
         for around in AROUND_OUTSIDE:
             stack.enter_context(around())
-        stack.callback(KINDS[-1]().enter(is_with=True).leave)
+        stack.callback(Entry().enter().leave)
         yield
 
 
@@ -111,7 +96,7 @@ def without_leftover() -> AbstractContextManager[None]:
 
 def _after_fork() -> None:
     # A pool may fork its workers in the middle of a block. They go on to other work, as those that it spawns do.
-    if type(entry := ENTRY.get()) is Entry and entry.state:
+    if (entry := ENTRY.get()) and entry.state:
         ENTRY.set(None)
 
 

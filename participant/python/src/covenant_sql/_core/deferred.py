@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from .._drivers import as_text
+from ..errors import Misuse
 from .branch import Branch
 from .settings import Server, Settings, difference
 
@@ -119,12 +120,8 @@ class DeferredChecks:
     def _wanted(self, trigger: str, common: Settings, last: Settings, mixed: set[str]) -> Settings:
         turns = [one.turn for one in self._causes if one.trigger == trigger]
         every = [last if turn is _LAST_WRITE else common | self._settings[turn] for turn in turns]
-        wanted = dict(every[0])
-        for name in {name for one in every for name in difference(every[0], one)}:
-            tenants = {one.get(name) for one in every} - {common.get(name)}
-            wanted[name] = tenants.pop() if len(tenants) == 1 and name != "role" else last.get(name)
-            mixed.add(name)
-        return wanted
+        mixed.update(name for one in every for name in difference(every[0], one))
+        return every[0]
 
     async def before_commit(self, common: Settings, actual: Settings, own: Settings) -> None:
         """Runs the triggers that need other settings than the commit can have, and gives it those of the rest."""
@@ -139,7 +136,8 @@ class DeferredChecks:
         at_commit = [last, *wanted.values(), *unnamed][-1] | role
         mixed.update(name for one in unnamed for name in difference(one, at_commit))
         if mixed:
-            self._branch.state.sharing_rule.mixed(self._branch.name, mixed)
+            why = f"the rows of a deferred trigger in {self._branch.name} had several values of {', '.join(sorted(mixed))}"
+            raise Misuse("OTHER_SETTINGS", f"{why}, so nothing was committed; use one tenant in each transaction")
         while wanted:
             settings = next(iter(wanted.values()))
             # The server keeps the order of the triggers in one statement.

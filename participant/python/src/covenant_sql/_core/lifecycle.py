@@ -73,7 +73,7 @@ class Core(Adding):
     def _take_mode(self) -> None:
         for prepare in BEFORE_TRANSACTION:
             prepare()
-        self.recorded, self.state.began_at = next(reversed(ACTIVE), None), time.monotonic()
+        self.recorded = next(reversed(ACTIVE), None)
         self.state.is_test, self.state.thread = bool(self.recorded), threading.get_ident()
 
     async def begin(self, io: Waiter) -> None:
@@ -137,7 +137,7 @@ class Core(Adding):
             raise
         finally:
             with state.lock:
-                state.has_ended, state.ended_at = True, time.monotonic()
+                state.has_ended = True
                 state.outcome = state.outcome or (UNKNOWN if self._is_handed_over else ROLLED_BACK)
             try:
                 await self._clean_up(io, was_interrupted)

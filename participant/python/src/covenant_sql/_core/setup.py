@@ -23,14 +23,11 @@ from covenant_participant.process import at_fork
 
 from ..errors import Deadlock, Misuse, SetupError
 from .attestations import Attestations
-from .current import Entry
 from .directory import Directory
 from .failures import Failures
 from .formats import Global
-from .sharing_rule import SharingRule
 from .sources import Source, source_of
 from .state import log
-from .timing import Timing
 from .work import Work
 
 RELEASE_TIMEOUT_S = 1.0
@@ -66,7 +63,7 @@ def _check_type(what: str, given: object, kind: type, wanted: str) -> None:
 class Setup:
     """The arguments of `Covenant`, checked."""
 
-    entry_kind, has_warned = Entry, False
+    shares_settings = has_warned = False
 
     def __init__(
         self,
@@ -96,7 +93,7 @@ class Setup:
         self.sources = {name: _source(name, given, for_asyncio) for name, given in databases.items()}
         self.keys_in, self.call_timeout, self.for_asyncio = keys_in, call_timeout, for_asyncio
         self.directory, self.failures = Directory(self.calls.link), Failures(self.calls.link)
-        self.attestations, self.timing, self.sharing_rule = Attestations(self.directory), Timing(), SharingRule()
+        self.attestations = Attestations(self.directory)
         self._releases: set[Future[None]] = set()
         self._closed = threading.Event()
         at_fork(self, lambda setup: setup._releases.clear())

@@ -126,7 +126,6 @@ class Sharing:
         """Holds the changes of the seat that left last, which the pool's next user would find without Covenant."""
         self.changed_names: dict[Effect, set[str]] = defaultdict(set)
         """The names of the settings that were changed on the branch's connection, by how long the change lasts."""
-        self._local: dict[str, _Change] = {}
         """The last local change of each setting, for the warning about one that a statement lacks."""
         self.is_shared = False
         """The branch has had a second seat."""
@@ -182,8 +181,6 @@ class Sharing:
             change = pending or self._add_change(self.current, Effect.HIDDEN)
             change.values = changed
             self.changed_names[change.effect].update(changed)
-            if self._server.is_local(change.effect, change.text):
-                self._local |= dict.fromkeys(changed, change)
         elif pending and self.current and self.current.changes and self.current.changes[-1] is pending:
             self.current.changes.pop()
         if self._stale and self.current:
@@ -279,21 +276,11 @@ class Sharing:
             if effect:
                 self._pending = self._pending or self._add_change(seat, effect, is_set_up)
                 self._pending.text += f"{text};"
-            elif self._local and word in QUERIES and self._branch.state.sharing_rule.warns_of_loss:
-                self._branch.state.sharing_rule.lost(self._branch.name, self._lost(seat))
         if found and not found[1]:
             seat.savepoints[found[2].lower()] = len(seat.changes)
         elif found:
-            while len(seat.changes) > seat.savepoints.get(found[2].lower(), len(seat.changes)):
-                undone = seat.changes.pop()
-                self._local = {name: one for name, one in self._local.items() if one is not undone}
+            del seat.changes[seat.savepoints.get(found[2].lower(), len(seat.changes)) :]
             self.undone()
-
-    def _lost(self, seat: Seat) -> list[str]:
-        assert self.base is not None
-        own = seat.chosen() | self.handle.chosen()
-        kept = (name for name, one in self._local.items() if name not in own and _merged([one]))
-        return [name for name in kept if self._actual.get(name) == self.base.get(name) != self._local[name].values[name]]
 
     def _can_put_off(self, word: str, effect: Effect) -> bool:
         """Whether a reading can wait. It takes the snapshot, before which the application may choose a level or lock."""

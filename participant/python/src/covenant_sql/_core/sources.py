@@ -12,10 +12,9 @@ from covenant_client.waiting import Waiter, block, in_thread
 
 from .._drivers import as_text, driver_of, is_a, settled
 from .._versions import check
-from ..errors import SetupError
+from ..errors import Misuse, SetupError
 from .current import enclosing
-from .state import State, log
-from .timing import Timing
+from .state import State
 from .urls import connector
 
 MAX_WAIT_S = 3600.0
@@ -78,9 +77,6 @@ class Source:
     def __init__(self, name: str) -> None:
         self.name = name
 
-    def choose_timing(self, timing: Timing) -> None:
-        """Takes the option `commit_before_response`, which matters only where a framework commits outside a block."""
-
     def check_use(self, state: State) -> None:
         """Raises if the calling code may not borrow a connection for that transaction."""
 
@@ -140,21 +136,18 @@ class _Pooled(Lease):
 
 
 class _Pool(Source):
-    """A pool of psycopg_pool or of psycopg2. It warns once if the application goes past it inside a transaction."""
+    """A pool of psycopg_pool or of psycopg2. It refuses the application a connection inside a transaction."""
 
     def __init__(self, name: str, pool: Any) -> None:
         super().__init__(name)
         self._pool, self.is_async = pool, is_a(pool, "psycopg_pool.AsyncConnectionPool")
         # Another Covenant may have the same pool.
-        self._getconn, self._has_warned = getattr(pool.getconn, "__wrapped__", pool.getconn), False
+        self._getconn = getattr(pool.getconn, "__wrapped__", pool.getconn)
 
         def getconn(*arguments: Any, **named: Any) -> Any:
-            if not self._has_warned and (entry := enclosing()) and entry.is_open():
-                self._has_warned = True
-                way_out = "use tx.connection() to join, or `with covenant_sql.outside()` to say that this is meant"
-                log.warning(
-                    "the pool of %s was used directly, so that work is not in the open transaction; %s", name, way_out
-                )
+            if (entry := enclosing()) and entry.state and entry.is_open():
+                way_out = "use tx.connection() to join, or an engine of SQLAlchemy with manage()"
+                raise refuse_direct_use(entry.state, f"the pool of {name}", way_out)
             return self._getconn(*arguments, **named)
 
         vars(getconn)["__wrapped__"] = self._getconn
@@ -164,6 +157,12 @@ class _Pool(Source):
         # The pool of psycopg2 never waits.
         limit = [min(timeout, self._pool.timeout)] if hasattr(self._pool, "timeout") else []
         return _Pooled(await settled(self._getconn(*limit)), self._pool)
+
+
+def refuse_direct_use(state: State, source: str, way_out: str) -> Misuse:
+    """Fails a transaction in which the application has gone past it, to a pool or an engine that Covenant was given."""
+    why = f"{source} was used directly inside a transaction, and that work would commit by itself"
+    return state.fail(Misuse("NOT_JOINED", f"{why}; {way_out}, or `with covenant_sql.outside()` to commit separately"))
 
 
 def source_of(name: str, given: Any, for_asyncio: bool) -> Source | None:

@@ -17,7 +17,6 @@ from covenant_client.waiting import Waiter
 from ..errors import Aborted, Conflict, Deadlock, Error, Misuse, marked
 from .formats import MAX_WRITTEN_DATABASES, Global
 from .scope import Scope
-from .sharing_rule import SharingRule
 
 COMMITTED, ROLLED_BACK, UNKNOWN, PREPARED = "committed", "rolled back", "unknown", "prepared"
 """How a transaction can end. A called service's part is `PREPARED`, and never learns more."""
@@ -74,10 +73,8 @@ class Member:
 class State:
     """Whether a transaction may still be used. Its branches and its calls share it."""
 
-    sharing_rule: SharingRule
-
-    advice = ""
-    """What `follow_threads` adds to a refusal that it may have caused."""
+    shares_settings = False
+    """All connections of a block have the same settings, so the library does nothing about them."""
 
     def __init__(self, id: str, lock_timeout: float, ask: Callable[[Waiter, str], Awaitable[Deadlock | None]]) -> None:
         self.id, self.lock, self._ask = id, threading.RLock(), ask
@@ -105,8 +102,6 @@ class State:
         self.is_global = self.is_called = self.is_test = False
         self._writers: set[str] = set()
         self.outcome = ""
-        self.began_at = self.ended_at = math.inf
-        """When the transaction began and ended, on the monotonic clock."""
         self.process, self.thread = os.getpid(), threading.get_ident()
 
     @property
@@ -184,10 +179,10 @@ class State:
         if self.has_ended:
             why = "the transaction is not open; use it, and its connections, cursors and sessions, only inside its block"
             way_out = "A thread or task that is meant to outlive the block is started in `with covenant_sql.outside()`"
-            raise self.own(Misuse("ENDED", f"{why}. {way_out}{self.advice}"))
+            raise self.own(Misuse("ENDED", f"{why}. {way_out}"))
         if self.process != os.getpid():
             why = "this process was forked inside the transaction, whose connections belong to its parent"
-            raise self.own(Misuse("OUT_OF_REACH", f"{why}; work in `with covenant_sql.outside()`{self.advice}"))
+            raise self.own(Misuse("OUT_OF_REACH", f"{why}; work in `with covenant_sql.outside()`"))
         if self.failure:
             raise self.failure
         if self.left_s() <= 0:

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import os
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from contextvars import ContextVar
 from functools import partial
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 from .._core.current import Entry, enclosing
-from .._core.timing import Timing
 from .._drivers import is_a
+from ..errors import Misuse, marked
 
 REQUEST: ContextVar[Request | None] = ContextVar("covenant_request", default=None)
 MAX_WATCHED = 1024
@@ -27,14 +27,6 @@ class Holder(ABC):
     def is_unfinished(self) -> bool:
         """Whether it has work that it has neither committed nor rolled back."""
 
-    @abstractmethod
-    def timing(self) -> Timing:
-        """That of its engine."""
-
-    def needs_coordinator(self) -> bool:
-        """Whether its commit may be more than that of one database."""
-        return False
-
     def is_in(self, session: object) -> bool:
         """Whether it belongs to a session that a dependency has yielded."""
         return False
@@ -42,19 +34,22 @@ class Holder(ABC):
 
 class _Dependency(NamedTuple):
     stack: AsyncExitStack
-    functions: list[object]
-    """Those on which it depends, and then its own."""
+    function: object
     value: object
     has_block: bool
-    is_in_block: bool
 
     def sessions(self) -> list[object]:
         parts = (self.value, *getattr(self.value, "__dict__", {}).values())
         return [one for one in parts if any(is_a(one, f"sqlalchemy.{kind}") for kind in _SESSIONS)]
 
-    def is_file(self) -> bool:
-        value = self.value
-        return isinstance(value, os.PathLike) or hasattr(value, "seek") or (isinstance(value, str) and os.path.exists(value))
+    def ends_too_early(self) -> Misuse:
+        name = getattr(self.function, "__name__", type(self.function).__name__)
+        why = (
+            f"the request's work must commit before the response, but the later dependency {name} holds none of it, "
+            "and would end before the stream, the file or the background task that follows"
+        )
+        way_out = f'declare {name} before the dependency that commits, or with scope="function", or commit in the handler'
+        return Misuse("DEPENDENCY_ORDER", f"{why}; {way_out}")
 
 
 class Request:
@@ -69,10 +64,8 @@ class Request:
         """The blocks that its dependencies have entered."""
         self.watched: set[Holder] = set()
         self.afterwards = AsyncExitStack()
-        self.solved: list[object] = []
-        """The function of each dependency, after those on which it depends."""
-        self.next: list[object] = []
-        """That part of `solved` for the dependency that FastAPI calls next."""
+        self.next: object = None
+        """The function of the dependency that FastAPI calls next."""
         self.commits: dict[Holder, Callable[[], Awaitable[None]]] = {}
         self.closes: dict[Holder, Callable[[], Awaitable[None]]] = {}
         """For the sessions of dependencies that have ended early: what those would have done after the response."""
@@ -86,70 +79,58 @@ class Request:
 
     async def enter(self, stack: AsyncExitStack, manager: Any) -> Any:
         """Runs a dependency up to its `yield`. It ends with FastAPI's stack, but can also end alone before."""
-        own, functions, blocks = stack.push_async_exit(AsyncExitStack()), self.next, len(self.entries)
+        own, function, blocks = stack.push_async_exit(AsyncExitStack()), self.next, len(self.entries)
         value = await own.enter_async_context(manager)
         has_block = any(entry.is_open() for entry in self.entries[blocks:])
-        self._dependencies.append(_Dependency(own, functions, value, has_block, self.is_in_block()))
+        self._dependencies.append(_Dependency(own, function, value, has_block))
         return value
 
     def is_in_block(self) -> bool:
         return any(entry.is_open() for entry in self.entries)
 
-    def _unfinished(self, only_early: bool) -> list[Holder]:
-        """`only_early` leaves out the work that may commit after the response."""
-        holders = (one for one in self.watched.copy() if one not in self.closes and one.is_unfinished())
-        return [one for one in holders if not only_early or one.needs_coordinator() or one.timing().is_before_response]
+    def _unfinished(self) -> set[Holder]:
+        return {one for one in self.watched.copy() if one not in self.closes and one.is_unfinished()}
 
-    def is_unfinished(self, only_early: bool = False) -> bool:
+    def is_unfinished(self) -> bool:
         """Whether a dependency may still commit."""
-        return self.is_in_block() or bool(self._unfinished(only_early))
+        return self.is_in_block() or bool(self._unfinished())
 
-    def warn_of_late_commit(self) -> None:
-        """Comes when the response is about to be sent."""
-        for holder in self._unfinished(only_early=False):
-            holder.timing().warn("a session commits after the response, so the client cannot see a failed commit")
-
-    def _involved(self) -> list[_Dependency]:
-        """The dependencies whose end may add to a transaction that must commit before the response, or end it."""
-        holders = self._unfinished(only_early=True)
-        roots = [
-            one.functions[-1]
-            for one in self._dependencies
-            if one.has_block
-            or (one.is_in_block and not one.is_file())
-            or any(self.has_block or any(holder.is_in(session) for holder in holders) for session in one.sessions())
-        ]
-        return [one for one in self._dependencies if any(function in roots for function in one.functions)]
-
-    def _out_of_turn(self) -> list[_Dependency]:
-        """The dependencies that end first, so that the unrelated ones stay open for a stream or a task."""
-        timings = [one.timing() for one in self._unfinished(only_early=True)]
-        timings += [entry.handle._core.setup.timing for entry in self.entries if entry.is_open()]
-        if any(timing.is_before_response for timing in timings):
-            return []
-        if (involved := self._involved()) and involved[0] is not self._dependencies[-len(involved)]:
-            timings[0].warn("a transaction commits before a later dependency has ended, which then cannot prevent that")
-        return involved
+    def _shows_work(self, dependency: _Dependency) -> bool:
+        """Whether it has a block open, or has yielded a session with work. Another one may still commit at its end."""
+        holders = self._unfinished()
+        return dependency.has_block or any(
+            self.is_in_block() or any(holder.is_in(session) for holder in holders) for session in dependency.sessions()
+        )
 
     async def before_response(self, kind: object, *_: object) -> None:
-        """FastAPI itself ends the dependencies after an exception, before it makes a response."""
-        # A stream or a task may go on with the transaction of one database, as it does without Covenant.
-        only_early = not self.is_complete
+        """Ends the dependencies in FastAPI's order until no work is left. After an exception, FastAPI does that itself."""
         try:
-            if not kind and self.is_unfinished(only_early):
+            if not kind and self.is_unfinished():
                 self.is_ending, self.has_block = True, self.is_in_block()
-                for dependency in reversed(self._out_of_turn() if only_early else []):
-                    await self._end_early(dependency)
-                while self._dependencies and self.is_unfinished(only_early):
-                    await self._end_early(self._dependencies[-1])
-            if not kind and only_early:
-                self.warn_of_late_commit()
+                if not self.is_complete:
+                    self._check_order()
+                while self._dependencies and self.is_unfinished():
+                    await self._end_last()
         finally:
             self.is_ending, self.watched = False, set()
 
+    def _check_order(self) -> None:
+        """Refuses a dependency between two with work. When its end showed that it holds none, one would have committed."""
+        with_work = [at for at, one in enumerate(self._dependencies) if self._shows_work(one)]
+        for at, following in pairwise(with_work):
+            if at + 1 < following:
+                raise self._dependencies[at + 1].ends_too_early()
+
+    async def _end_last(self) -> None:
+        """If it held no work and something follows, the refusal reaches the earlier dependencies, which roll back."""
+        last, unfinished, commits = self._dependencies[-1], self._unfinished(), len(self.commits)
+        may_end = self.is_complete or self._shows_work(last)
+        await self._end_early(self._dependencies.pop())
+        if not (may_end or len(self.commits) > commits or unfinished - self._unfinished()) and self.is_unfinished():
+            raise marked(last.ends_too_early(), "DEPENDENCY_ORDER", "partial" if commits else "nothing")
+
     async def _end_early(self, dependency: _Dependency) -> None:
         """Its sessions commit again and close where it would have ended, so that no later write is lost."""
-        self._dependencies.remove(dependency)
         earlier = {*self.closes.values(), *self.commits.values()}
         try:
             await dependency.stack.aclose()

@@ -32,10 +32,8 @@ async def _solve(solve: Any, *arguments: Any, **named: Any) -> Any:
     if (request := REQUEST.get()) and request.scope is scope and request.is_solving:
         # It calls itself before each dependency.
         request.follow()
-        first = len(request.solved)
         solved = await solve(*arguments, **named)
-        request.solved.append(named["dependant"].call)
-        request.next, request.tasks = request.solved[first:], solved.background_tasks
+        request.next, request.tasks = named["dependant"].call, solved.background_tasks
         request.follow()
         return solved
     request, stack = Request(scope), scope["fastapi_inner_astack"]
@@ -53,12 +51,10 @@ async def _solve(solve: Any, *arguments: Any, **named: Any) -> Any:
     finally:
         request.is_solving = False
         del stack.enter_async_context
-    if is_generator and not solved.errors and request.is_unfinished(only_early=True):
+    if is_generator and not solved.errors and request.is_unfinished():
         # All of this handler is a stream, and FastAPI may start that in another task at once.
         await scope["fastapi_function_astack"].aclose()
         await request.before_response(None)
-    elif is_generator and not solved.errors:
-        request.warn_of_late_commit()
     return solved
 
 

@@ -149,7 +149,7 @@ class CovenantMixin(_Base):
         return self._is_registered and not self.is_aside
 
     def span(self) -> ThreadTransaction | None:
-        """The thread's open transaction, if this connection is subject to it. Releases have this name."""
+        """The thread's open transaction, if this connection is subject to it."""
         return thread_tx if not self.is_aside and (thread_tx := self.slot.active()) and self.takes_part() else None
 
     def is_in_test_case(self) -> bool:

@@ -38,12 +38,11 @@ class Choices:
         if is_early:
             yield
             return
-        before, lease = _read(wrapper), wrapper.branch.lease
+        before = _read(wrapper)
         _before_change(wrapper, before)
         yield
         after = difference(before, now := _read(wrapper)) | set_by(sql, now)
         is_local = wrapper.covenant_server.is_local(effect, sql)
-        lease.lost -= after.keys()
         # What a function has set for an unknown time must not be made to last.
         if after and (is_local or effect is Effect.LASTING):
             self.changes.append(_Change(wrapper, is_local, wrapper.branch.state.innermost, before, after))
@@ -73,7 +72,6 @@ class Choices:
             _write(wrapper, wanted, is_local=True)
             ended = {name: now.get(name) for name in wanted if now.get(name) != wanted[name]}
             wrapper.branch.lease.checks.overwritten(ended)
-            wrapper.branch.lease.lost.update(ended)
 
     def rolled_back(self, count: int, by: Any) -> None:
         """Repeats what the rollback of one alias has undone for the others. `count` changes are older than its savepoint."""

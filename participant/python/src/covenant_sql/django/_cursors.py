@@ -23,11 +23,10 @@ from covenant_client.waiting import BLOCKING, block
 from .._core.current import AFTER_ENTER, AROUND_OUTSIDE, Entry, enclosing
 from .._core.locked import may_lock_tables
 from .._core.mysql import MysqlBranch
-from .._core.postgres import QUERIES
 from .._core.settings import Effect
 from .._core.setup import Setup
 from .._core.state import log
-from .._core.statements import first_word, implicit_commit_in
+from .._core.statements import implicit_commit_in
 from .._patches import around
 from ..errors import Aborted, Misuse, SetupError, marked, reason_of
 from . import _caches
@@ -123,7 +122,6 @@ def _statement(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **name
         return _in_thread_tx(thread_tx, cursor, sql, effect, lambda on: send(on, *arguments, **named))
     except DjangoError as error:
         _refused(thread_tx, wrapper, effect)
-        thread_tx.rollback_flags.has_spared |= not thread_tx.has_block(wrapper.alias)
         if thread_tx.core.state.follows_part:
             marked(error, reason_of(error), "partial")
         raise
@@ -195,11 +193,9 @@ def _in_branch(thread_tx: ThreadTransaction, cursor: Any, sql: object, effect: E
 def _following_settings(
     thread_tx: ThreadTransaction, wrapper: Any, sql: object, effect: Effect
 ) -> AbstractContextManager[None]:
-    branch, rule = wrapper.branch, thread_tx.core.state.sharing_rule
-    if wrapper.is_making_cursor or rule.is_shared:
+    branch = wrapper.branch
+    if wrapper.is_making_cursor or thread_tx.core.state.shares_settings:
         return nullcontext()
-    if not effect and branch.lease.lost and first_word(str(sql)) in QUERIES:
-        rule.lost(branch.name, branch.lease.lost)
     if branch.lease.checks.is_stale:
         with branch.used(branch.state.root):
             block(branch.lease.checks.catch_up())

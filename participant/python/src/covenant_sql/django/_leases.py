@@ -27,7 +27,7 @@ def is_elsewhere(entry: Entry) -> bool:
 def refuse_if_bound(entry: Entry | None, alias: str) -> None:
     """Raises if the calling code belongs to a transaction that this thread's connections are not part of."""
     if entry and entry.is_binding():
-        _refuse_thread(entry.use()._core.state, alias)
+        _refuse_thread(entry.handle._core.state, alias)
 
 
 def _refuse_thread(state: State, alias: str) -> None:
@@ -37,7 +37,7 @@ def _refuse_thread(state: State, alias: str) -> None:
         "do it in that thread, or in on_commit(), or in `with covenant_sql.outside()` to commit separately. "
         "Asynchronous code calls a function that has the whole atomic block with sync_to_async"
     )
-    raise state.fail(Misuse("OTHER_THREAD", f"{why}; {ways_out}{state.advice}"))
+    raise state.fail(Misuse("OTHER_THREAD", f"{why}; {ways_out}"))
 
 
 def taken(alias: str) -> Misuse:
@@ -58,8 +58,6 @@ class AliasLease(Lease):
         super().__init__(wrapper.connection)
         self.turn = object()
         """It stands for the transaction that the application takes the alias to be in."""
-        self.lost: set[str] = set()
-        """The local settings that have ended with a block of the alias, and that nothing has set again."""
         self.wrapper, self.is_enclosed, self._before = wrapper, wrapper.is_in_test_case(), wrapper.branch
         # A `Covenant`'s own block is refused under table locks.
         if (
@@ -107,7 +105,7 @@ class AliasSource(Source):
 
     def check_use(self, state: State) -> None:
         """As `Source.check_use`. Another thread's own work would end up in the transaction with its connection."""
-        if state.thread != threading.get_ident() and not state.advice:
+        if state.thread != threading.get_ident():
             _refuse_thread(state, self.alias)
 
     async def borrow(self, io: Waiter, timeout: float) -> Lease:

@@ -44,7 +44,7 @@ def other_connections() -> Iterator[None]:
     with ExitStack() as ending, other_slot() as inner:
         try:
             for wrapper in own:
-                if wrapper.alias in connections.settings and not thread_tx.core.state.sharing_rule.is_shared:
+                if wrapper.alias in connections.settings and not thread_tx.core.state.shares_settings:
                     StandIn.make(wrapper)
             with without_levels():
                 yield

@@ -2,32 +2,17 @@
 
 Django flags the block, and later rolls it back without an exception. That is right for the alias that failed, but Django
 would have kept the work of the others. If there is any, the rollback flag is hidden from Django, which tries to commit the
-block and gets an error. With the setting SHARED_ROLLBACK, all aliases count as one, and Django's own rule applies to all.
+block and gets an error.
 """
 
 from __future__ import annotations
 
 import math
-from functools import cache
 from typing import Any
 
-from django.conf import settings
 from django.db.transaction import TransactionManagementError
 
-from .._core.state import log
 from ..errors import marked
-
-SHARED = "SHARED_ROLLBACK"
-
-
-@cache
-def _warn_once() -> None:
-    log.warning(
-        "a caught error or set_rollback() counted only for its own alias, as in plain Django; in COVENANT, set %s to False "
-        "to keep that, or to True to roll back the innermost block of all aliases as in 0.1.3",
-        SHARED,
-        stack_info=True,
-    )
 
 
 class RollbackFlags:
@@ -35,9 +20,6 @@ class RollbackFlags:
 
     def __init__(self, flags: dict[str, Any]) -> None:
         self._flags = flags
-        self.is_shared: bool | None = getattr(settings, "COVENANT", {}).get(SHARED)
-        self.has_spared = False
-        """A failure has left a block unmarked, which it would have marked if the aliases shared their rollback flag."""
         self._failed: str | None = None
         """The alias whose error has set the hidden flag."""
         self._is_asked_for = False
@@ -64,7 +46,6 @@ class RollbackFlags:
     def take_back(self) -> None:
         """Undoes the last `after_error`, because that statement has failed alone."""
         self._flags["needs_rollback"], self._failed = self._before
-        self.has_spared = True
 
     def choose(self, rolls_back: bool, depth: float = math.inf) -> None:
         """Follows `set_rollback()`, or a rollback. The application knows that its work is undone."""
@@ -74,18 +55,10 @@ class RollbackFlags:
     def after_rollback(self) -> None:
         """Follows a rollback to a savepoint. The flag stays if it is that of an enclosing block."""
         self.choose(len(self._flags["atomic_blocks"]) > self._depth)
-        if self.is_set():
-            self.note_difference()
-
-    def note_difference(self) -> None:
-        """Comes where the setting decides the result."""
-        if self.is_shared is None:
-            _warn_once()
 
     def check(self) -> None:
         """Raises if the flag is hidden."""
         if self._failed:
-            self.note_difference()
             error = TransactionManagementError(
                 f"An error of the alias {self._failed!r} was caught, so this 'atomic' block is rolled back in all aliases. "
                 "To keep the other work, put an inner 'atomic' block inside the try statement. "

@@ -23,7 +23,6 @@ class Savepoint(NamedTuple):
     writes: int
     changes: dict[str, int]
     iterators: int
-    has_spared: bool
     choices: int
 
 

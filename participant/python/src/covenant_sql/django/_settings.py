@@ -20,15 +20,14 @@ from ..errors import SetupError
 from ..runner import Covenant
 from ..transaction import Transaction
 from ._leases import AliasSource
-from ._rollback_flags import SHARED
 from ._transaction import slot_here
 
 NAME = "COVENANT_NAME"
 _FIRST = "covenant_first"
 """The key under which the settings of an alias keep the alias and its NAME, because a test runner changes that."""
 _LIMITS = ("TIMEOUT", "LOCK_TIMEOUT")
-_ARGUMENTS = ("CREDENTIALS", "CALL_TIMEOUT", "FOLLOW_THREADS", "CONNECTION_SETTINGS")
-_OPTIONS = ("COORDINATOR", "KEYS_IN", *_ARGUMENTS, *_LIMITS, SHARED)
+_ARGUMENTS = ("CREDENTIALS", "CALL_TIMEOUT", "CONNECTION_SETTINGS")
+_OPTIONS = ("COORDINATOR", "KEYS_IN", *_ARGUMENTS, *_LIMITS)
 _recorded = Recorded()
 
 
@@ -73,11 +72,10 @@ def _aliases() -> list[Any]:
 @cache
 def _configured() -> Covenant:
     given = getattr(settings, "COVENANT", {})
-    if "COORDINATOR" not in given or given.keys() - _OPTIONS:
-        wanted = 'COVENANT = {"COORDINATOR": "http://HOST:PORT"}'
-        raise ImproperlyConfigured(f"Add the setting {wanted}. Its only other keys are {', '.join(_OPTIONS[1:])}.")
-    if not isinstance(given.get(SHARED), bool | None):
-        raise ImproperlyConfigured(f"{SHARED} is {given[SHARED]!r}; give False or True.")
+    if unknown := sorted(given.keys() - _OPTIONS):
+        raise ImproperlyConfigured(f"COVENANT has no key {unknown[0]}; remove it. Its keys are {', '.join(_OPTIONS)}.")
+    if "COORDINATOR" not in given:
+        raise ImproperlyConfigured('Add the setting COVENANT = {"COORDINATOR": "http://HOST:PORT"}.')
     names = {wrapper.alias: wrapper.covenant_name for wrapper in _aliases()}
     if not names:
         raise ImproperlyConfigured("No alias takes part in Covenant. Give each the ENGINE of covenant_sql.django.")

@@ -126,7 +126,7 @@ class ThreadTransaction(Member):
         """Makes the aliases use a transaction that has begun."""
         self.core, self._slot.thread_tx = core, self
         self._savepoints, self._children = [], [0] * core.state.innermost.depth
-        self._changes, self.rollback_flags.has_spared = {}, False
+        self._changes = {}
         self.choices, self._joined = (
             Choices(),
             [one.lease.wrapper for one in self.branches() if isinstance(one.lease, AliasLease)],
@@ -146,8 +146,6 @@ class ThreadTransaction(Member):
         """Ends the transaction that `begin` began, unless that has been done."""
         if commit and not self.core.state.failure:
             self.rollback_flags.check()
-            if self.rollback_flags.has_spared:
-                self.rollback_flags.note_difference()
         entry, self._entry, self._asked_for = self._entry, None, COMMITTED if commit else ROLLED_BACK
         if entry:
             try:
@@ -206,11 +204,7 @@ class ThreadTransaction(Member):
 
     def has_block(self, alias: str, but_last: bool = False) -> bool:
         """Whether the application has asked for a transaction on that alias. Otherwise it expects autocommit mode."""
-        if (
-            self.rollback_flags.is_shared
-            or not self.leader
-            or any(alias == one.alias for one in (self.leader, *self.manual))
-        ):
+        if not self.leader or any(alias == one.alias for one in (self.leader, *self.manual)):
             return True
         return self._has_atomic(alias, but_last)
 
@@ -248,8 +242,6 @@ class ThreadTransaction(Member):
         state = self.core.state
         if state.failure and (self._has_others or state.is_global):
             return True
-        if self.rollback_flags.is_shared:
-            return False
         sid = None if is_whole else next(filter(None, reversed(self.flags["savepoint_ids"])), None)
         savepoint = next((one for one in reversed(self._savepoints) if one.sid == sid), None)
         before = savepoint.changes if savepoint else {}
@@ -261,9 +253,7 @@ class ThreadTransaction(Member):
     def set_rollback(self, alias: str, rolls_back: bool) -> None:
         """Marks the alias's own innermost block, with all that lies inside it. Without one, it marks the innermost."""
         blocks = list(enumerate(self.flags["atomic_blocks"]))[self.depth if self.leader else 1 :]
-        own = [
-            (at, one) for at, one in blocks if alias == (one.using or DEFAULT_DB_ALIAS) and not self.rollback_flags.is_shared
-        ]
+        own = [(at, one) for at, one in blocks if alias == (one.using or DEFAULT_DB_ALIAS)]
         self.rollback_flags.choose(
             rolls_back, max((at for at, one in own if one.savepoint or at == own[0][0]), default=math.inf)
         )
@@ -405,7 +395,6 @@ class ThreadTransaction(Member):
                 writes=self._writes(),
                 changes=dict(self._changes),
                 iterators=self.iterators.count,
-                has_spared=self.rollback_flags.has_spared,
                 choices=len(self.choices.changes),
             )
             send(self.branches(), "SAVEPOINT", savepoint)
@@ -453,8 +442,6 @@ class ThreadTransaction(Member):
                         branch.lease.undone()
                 self.choices.rolled_back(savepoint.choices, by)
         self._changes = dict(savepoint.changes)
-        # Without an owner, it is that of a block which asked for none.
-        self.rollback_flags.has_spared = savepoint.has_spared or not savepoint.owner
         self.rollback_flags.after_rollback()
         self.levels.forget_reads()
         self._drop_callbacks(savepoint.callbacks)

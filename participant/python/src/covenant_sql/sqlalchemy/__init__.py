@@ -1,6 +1,6 @@
 """Makes the `commit()` of ordinary SQLAlchemy sessions atomic across their databases.
 
-    covenant = manage(Covenant(address, {"orders": orders_engine, "stock": stock_engine}, follow_threads=False))
+    covenant = manage(Covenant(address, {"orders": orders_engine, "stock": stock_engine}))
     with Session(binds={Order: orders_engine, Stock: stock_engine}) as session:
         ...
         session.commit()

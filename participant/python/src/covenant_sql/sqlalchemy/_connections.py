@@ -20,15 +20,15 @@ from .._core.lifecycle import Core
 from .._core.scope import Scope
 from .._core.settings import other_settings
 from .._core.sharing import Sharing
+from .._core.sources import refuse_direct_use
 from .._core.state import log
-from .._core.timing import Timing
 from .._drivers import PostgresDriver, Status
 from .._fastapi.requests import Holder, note_unfinished
 from ..errors import Aborted, Error, Misuse, marked
 from ._checkout import Checkout
 from ._cursors import Cursor
 from ._direct import Direct
-from ._engines import GIVEN, can_wait_here, current_core, name_in, scope_in, wait
+from ._engines import can_wait_here, current_core, name_in, scope_in, wait
 from ._errors import as_driver_error, began_earlier, fail_discarded, in_other_block
 from ._lease import PoolLease
 from ._pool_hooks import has_room
@@ -74,9 +74,6 @@ class _Written(Holder):
 
     def is_unfinished(self) -> bool:
         return self.router.has_written()
-
-    def timing(self) -> Timing:
-        return GIVEN[self.router.dialect].timing
 
 
 class _Savepoint(NamedTuple):
@@ -210,29 +207,22 @@ class Router(Checkout):
         return self._checked_out(), None
 
     def _check_other_covenant(self, statement: object) -> None:
-        """Refuses or reports a write inside the block of a `Covenant` that lacks this engine."""
+        """Refuses a write inside the block of a `Covenant` that lacks this engine."""
         if not ((entry := enclosing()) and entry.state and entry.is_open()) or name_in(entry.handle._core, self.dialect):
             return
         if trace_of(statement) is Trace.WRITES:
             why = f"the engine of {self._given.name} was given to another Covenant than that of the open transaction"
             way_out = "give all engines to one, or use covenant_sql.outside() to commit separately"
-            if self._given.manager:
-                raise entry.state.fail(Misuse("OTHER_COVENANT", f"{why}, so the statement was not sent; {way_out}"))
-            self._warn_once(f"{why}, so it works outside that; {way_out}")
-
-    def _warn_once(self, message: str) -> None:
-        if not self._given.has_warned:
-            self._given.has_warned = True
-            log.warning(message)
+            raise entry.state.fail(Misuse("OTHER_COVENANT", f"{why}, so the statement was not sent; {way_out}"))
 
     def _core_without_session(self) -> Core | None:
         if (core := self._joined()) and is_elsewhere(core):
             raise in_other_block("this connection")
         if self._joins:
             return core or current_core(self.dialect)
-        if (entry := enclosing()) and entry.is_open() and name_in(entry.handle._core, self.dialect):
-            why = f"a connection of the engine of {self._given.name} works outside the open transaction"
-            self._warn_once(f"{why}; call covenant_sql.sqlalchemy.manage() to let it join, or use covenant_sql.outside()")
+        if (entry := enclosing()) and entry.state and entry.is_open() and name_in(entry.handle._core, self.dialect):
+            way_out = "call covenant_sql.sqlalchemy.manage() to let its connections join"
+            raise refuse_direct_use(entry.state, f"the engine of {self._given.name}", way_out)
         return None
 
     def _join(self, core: Core, first: object) -> None:

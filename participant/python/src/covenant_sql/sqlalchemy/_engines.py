@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -18,7 +18,6 @@ from .._core.scope import Scope
 from .._core.settings import Server
 from .._core.sources import Lease, Source
 from .._core.state import State
-from .._core.timing import Timing
 from .._drivers import is_a, settled
 from .._versions import check
 from ..errors import SetupError
@@ -37,8 +36,6 @@ class Given:
     """SQLite has no settings."""
     manager: Any = None
     """The `Covenant` or `AsyncCovenant` that commits its sessions."""
-    has_warned: bool = False
-    timing: Timing = field(default_factory=Timing)
 
 
 GIVEN: WeakKeyDictionary[Dialect, Given] = WeakKeyDictionary()
@@ -56,9 +53,6 @@ class EngineSource(Source):
             why = f"the engine of {name} uses the driver {engine.dialect.driver}"
             raise SetupError("BAD_SOURCE", f"{why}; use one of {', '.join(DRIVERS)}")
         check(getattr(engine.dialect.loaded_dbapi, "__name__", engine.dialect.driver))
-
-    def choose_timing(self, timing: Timing) -> None:
-        GIVEN[self.engine.dialect].timing = timing
 
     async def lend(self, timeout: float) -> Lease:
         return await greenlet_spawn(self._lend) if self.is_async else self._lend()

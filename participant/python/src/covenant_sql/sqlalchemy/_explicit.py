@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session
 
 from .._core.branch import Branch
 from .._core.lifecycle import Core
-from .._core.state import COMMITTED, log
+from .._core.state import COMMITTED
 from ..errors import Aborted
 from ._members import Joined
 from ._sessions import part_of
@@ -17,13 +17,6 @@ from ._sessions import part_of
 
 class _Explicit(Joined):
     """Its objects keep their values after the end, because their session can load nothing then."""
-
-    _has_warned = False
-
-    def _check_listeners(self) -> None:
-        if self.core.state.is_called and self.session.dispatch.after_commit and not _Explicit._has_warned:
-            _Explicit._has_warned = True
-            log.warning("after_commit does not run in a called service, which never learns the outcome; use emit()")
 
     def close(self) -> None:
         self.forget_objects()

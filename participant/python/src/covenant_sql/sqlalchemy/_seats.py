@@ -52,7 +52,7 @@ class Seating:
 
     def shares_all(self) -> bool:
         """Whether the application has chosen that all connections of its block have the same settings."""
-        return bool(self._branch and self._branch.state.sharing_rule.is_shared)
+        return bool(self._branch and self._branch.state.shares_settings)
 
     def learn(self, statement: object, values: object) -> None:
         """Comes before a statement that has no seat."""
@@ -122,7 +122,7 @@ class Seating:
 
     def sharing_for(self, branch: Branch) -> Sharing | None:
         """For a branch that has been opened on its connection."""
-        if not self._server or branch.state.sharing_rule.is_shared:
+        if not self._server or branch.state.shares_settings:
             return None
         assert isinstance(branch.lease, PoolLease)
         sharing, branch.lease.is_hooked = Sharing(branch, self._server), self.is_hooked()

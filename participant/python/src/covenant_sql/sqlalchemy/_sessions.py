@@ -18,7 +18,6 @@ from .._core.postgres import PostgresBranch
 from .._core.recording import ACTIVE
 from .._core.scope import Scope
 from .._core.state import ROLLED_BACK
-from .._core.timing import Timing
 from .._drivers import Commit, Status
 from .._fastapi.requests import Holder, note_unfinished
 from ..errors import Aborted, Error, Misuse, marked
@@ -64,7 +63,6 @@ class Part(Holder):
         self._has_own_phases = False
         """SQLAlchemy itself has begun a transaction in two phases."""
         self._adopted: dict[Router, weakref.ref[Connection]] = {}
-        self._dialect: Dialect | None = None
         self._broken: Error | None = None
         self._finalizer: weakref.finalize[Any, Any] | None = None
 
@@ -90,7 +88,7 @@ class Part(Holder):
 
     def touch(self, dialect: Dialect) -> None:
         """Comes before the session changes an object or uses a connection of an engine. It sends nothing."""
-        self.is_async, self._dialect = dialect.is_async, dialect
+        self.is_async = dialect.is_async
         if self.joined:
             self.touch_joined()
         elif (core := current_core(dialect)) and not (self.own and self.own.core is core):
@@ -110,14 +108,6 @@ class Part(Holder):
         """Whether it has work outside any block that it has neither committed nor rolled back."""
         session = self._session()
         return bool(session and not self.joined and (self._has_extras() or is_unfinished(session)))
-
-    def timing(self) -> Timing:
-        """That of the engine which it has used last."""
-        return GIVEN[self._dialect].timing if self._dialect else Timing(False)
-
-    def needs_coordinator(self) -> bool:
-        """Whether its commit may be more than that of one database."""
-        return self.was_asked_for or bool(self._dialect and self.commits_together(self._dialect))
 
     def is_in(self, session: object) -> bool:
         """Whether a session or an `AsyncSession` is this one, or a registry may hold it."""

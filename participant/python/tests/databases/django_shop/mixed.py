@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from itertools import count
 from typing import Any
@@ -76,7 +76,7 @@ class Run:
             list(Item.objects.using(alias).select_for_update().iterator(chunk_size=2))
             return []
         if kind == ["thread"]:
-            thread = threading.Thread(target=self._write_in_thread, args=(alias, item))
+            thread = threading.Thread(target=copy_context().run, args=(self._write_in_thread, alias, item))
             thread.start()
             thread.join()
             self._is_doomed = True
@@ -135,9 +135,6 @@ class Run:
 def run(seed: int, runs: int, subject: str) -> list[int]:
     """Returns the data of the events that must have been published with this subject."""
     chance, events = random.Random(seed), []
-    # Threads must follow the first block of a process too.
-    with transaction.atomic(), ThreadPoolExecutor(1) as threads:
-        assert threads.submit(covenant.current).result() is covenant.current()
     post_save.connect(copy_to_other_alias)
     try:
         for _ in range(runs):
