@@ -6,7 +6,10 @@ import (
 	"database/sql"
 	"slices"
 	"strconv"
+	"strings"
 )
+
+const readOnlySavepoint = "covenant_read_only"
 
 // An innerTx stands for a transaction that the application or its ORM began inside one of ours. It is a savepoint in one branch.
 //
@@ -16,10 +19,11 @@ import (
 type innerTx struct {
 	scope *scope
 	// parent is the innerTx on which this one began, as pgx allows, or nil.
-	parent     *innerTx
-	seat       *seat
-	database   string
-	savepoint  string
+	parent    *innerTx
+	seat      *seat
+	database  string
+	savepoint string
+	// isReadOnly is also set below a read-only parent.
 	isReadOnly bool
 	turn       turn
 
@@ -56,6 +60,7 @@ func (o origin) begin(ctx context.Context, in *scope, isolation string, isReadOn
 		return nil, err.of(t.id)
 	}
 	b.innerCount++
+	isReadOnly = isReadOnly || o.inner != nil && o.inner.isReadOnly
 	inner := &innerTx{scope: in, parent: o.inner, seat: o.seat, database: o.database, savepoint: "covenant_tx_" + strconv.Itoa(b.innerCount), isReadOnly: isReadOnly, changesBefore: t.changes.Load()}
 	if err := cmp.Or(b.requireIsolation(s.ctx, isolation), b.savepoint(s.ctx, inner.savepoint)); err != nil {
 		return nil, t.fail(b.stepFailed(err))
@@ -105,23 +110,43 @@ func (i *innerTx) scopeFor(ctx context.Context, named *scope) (*scope, *Error) {
 	if running, _, _ := blockOfGoroutine(); named == nil && running != nil && running.transaction == t && running.depth > i.scope.depth {
 		return running, nil
 	}
-	if named == nil && i.scope.hasOpenChild() {
-		t.covenant.warnOfNoLabels(i.database)
-	}
 	return cmp.Or(named, i.scope), nil
 }
 
-// admit refuses a statement on an innerTx whose savepoint is gone, and an evident write on one that is read-only.
+// admit refuses a statement on an innerTx whose savepoint is gone, and an evident write on a read-only one in MySQL,
+// which cannot become read-only inside a transaction.
 func (i *innerTx) admit(b *branch, query string) *Error {
 	for ; i != nil; i = i.parent {
 		if !slices.Contains(b.inners, i) {
 			return newError(ErrMisuse, "ENDED", "a statement in %s used a Tx that has ended, and was not sent; use a Tx only until its Commit, and inside the block that began it", b.name)
 		}
-		if i.isReadOnly && surelyWrites(query) {
+		if i.isReadOnly && b.pool.isMySQL && surelyWrites(query) {
 			return newError(ErrMisuse, "READ_ONLY", "a write in %s used a read-only Tx, and was not sent; begin it without that option", b.name)
 		}
 	}
 	return nil
+}
+
+// forbidWrites has PostgreSQL refuse any write of the next statement, if that is on a read-only innerTx. The mode is set for each
+// statement, because others may write on the same connection in between. The release of its savepoint ends it.
+func (s *statement) forbidWrites(i *innerTx, text string) *Error {
+	p, isPostgres := s.branch.session.(*postgresSession)
+	// That release would also end a savepoint that the statement sets.
+	if i == nil || !i.isReadOnly || !isPostgres || p.failure() != nil || isAboutSavepoint(strings.TrimRight(text, "; \n")) {
+		return nil
+	}
+	s.isReadOnly = true
+	_, err := p.run(s.ctx, pgSQL("SAVEPOINT "+readOnlySavepoint), pgSQL("SET TRANSACTION READ ONLY"))
+	return p.explainOwn(err)
+}
+
+// allowWrites follows the statement. After a failed one, the rollback to any older savepoint ends the mode.
+func (s *statement) allowWrites() *Error {
+	b := s.branch
+	if !s.isReadOnly || b.session.failure() != nil {
+		return nil
+	}
+	return b.session.endSavepoint(b.transaction.ctx, readOnlySavepoint, false)
 }
 
 func (i *innerTx) commit() error {

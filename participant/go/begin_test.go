@@ -35,8 +35,11 @@ func (s *shop) begin(ctx context.Context, database string) anyTx {
 	return must(s.tryBegin(ctx, database, sql.TxOptions{}))
 }
 
-func (tx anyTx) insert(ctx context.Context, id any) (err error) {
-	query := fmt.Sprintf("INSERT INTO go_item VALUES (%v, 0)", id)
+func (tx anyTx) insert(ctx context.Context, id any) error {
+	return tx.exec(ctx, fmt.Sprintf("INSERT INTO go_item VALUES (%v, 0)", id))
+}
+
+func (tx anyTx) exec(ctx context.Context, query string) (err error) {
 	if tx.pgx != nil {
 		_, err = tx.pgx.Exec(ctx, query)
 	} else {
@@ -114,11 +117,50 @@ func TestATxNeverLosesWorkInSilence(t *testing.T) {
 		})
 		isKind(t, tx.insert(forgotten, 2), ErrMisuse, "ENDED")
 		isKind(t, tx.Commit(), ErrMisuse, "ENDED")
-		s.refused(ErrMisuse, "READ_ONLY", func(ctx context.Context) error {
-			tx := must(s.tryBegin(ctx, database, sql.TxOptions{ReadOnly: true}))
-			return careless(tx.insert(ctx, 1), tx.Commit())
-		})
 	})
+}
+
+func TestAReadOnlyTxWritesNothingAndLetsOthersWrite(t *testing.T) {
+	eachDriver(t, func(t *testing.T, s *shop, database string) {
+		readOnly := func(ctx context.Context) anyTx { return must(s.tryBegin(ctx, database, sql.TxOptions{ReadOnly: true})) }
+		if database == "stock" {
+			s.refused(ErrMisuse, "READ_ONLY", func(ctx context.Context) error {
+				tx := readOnly(ctx)
+				return careless(tx.insert(ctx, 1), tx.Commit())
+			})
+		} else {
+			succeed(t, s.exec(forgotten, database, "CREATE OR REPLACE FUNCTION go_add() RETURNS void LANGUAGE plpgsql AS 'BEGIN INSERT INTO go_item VALUES (9, 0); END'"))
+			for _, write := range []string{"INSERT INTO go_item VALUES (9, 0)", "WITH added AS (INSERT INTO go_item VALUES (9, 0) RETURNING 1) SELECT * FROM added", "SELECT go_add()", "SAVEPOINT own; SELECT go_add()"} {
+				s.refused(ErrAborted, "read-only transaction", func(ctx context.Context) error {
+					tx := readOnly(ctx)
+					return errors.Join(careless(tx.exec(ctx, write)), tx.Commit())
+				})
+			}
+		}
+		succeed(t, s.run("", func(ctx context.Context) error {
+			tx := readOnly(ctx)
+			for id, query := range []string{"SELECT 1", "SAVEPOINT own", "SELECT 2", "RELEASE SAVEPOINT own"} {
+				succeed(t, errors.Join(tx.exec(ctx, query), s.insert(ctx, id, both...)))
+			}
+			return errors.Join(tx.Commit(), s.insert(ctx, 4, both...))
+		}))
+		equal(t, s.items(), "[0 1 2 3 4] [0 1 2 3 4]")
+	})
+}
+
+func TestAReadOnlyTxOfPgxRefusesACopyAndTheBlockGoesOn(t *testing.T) {
+	s := newShop(t, withPgx(t))
+	succeed(t, s.run("", func(ctx context.Context) error {
+		err := pgx.BeginTxFunc(ctx, s.Pgx("orders"), pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(outer pgx.Tx) error {
+			return pgx.BeginFunc(ctx, outer, func(inner pgx.Tx) error {
+				_, err := inner.CopyFrom(ctx, pgx.Identifier{"go_item"}, []string{"id"}, pgx.CopyFromRows([][]any{{9}}))
+				return err
+			})
+		})
+		equal(t, sqlState(err), "25006")
+		return s.insert(ctx, 1, both...)
+	}))
+	equal(t, s.items(), "[1] [1]")
 }
 
 func TestGoroutinesBeginAtOnce(t *testing.T) {

@@ -50,9 +50,7 @@ type Config struct {
 	CallTimeout time.Duration
 	// Logger defaults to [slog.Default].
 	Logger *slog.Logger
-	// ProfilerLabels is [LabelsOn] or [LabelsOff]. By default labels are off if all pools are strict, and otherwise on.
-	ProfilerLabels Labels
-	// ConnectionSettings defaults to [SettingsSeparate], with one warning if a statement lacks a local setting of its block.
+	// ConnectionSettings defaults to [SettingsSeparate].
 	ConnectionSettings Settings
 }
 
@@ -61,23 +59,18 @@ type Settings int
 
 const (
 	// SettingsSeparate gives each statement the settings of its own Tx, Conn or context.
-	SettingsSeparate Settings = iota + 1
-	// SettingsStrict also refuses a commit whose deferred triggers cannot get the settings of their statements.
-	SettingsStrict
+	SettingsSeparate Settings = iota
 	// SettingsShared makes a block one session, so that what any statement sets holds for all that follow.
 	SettingsShared
 )
 
 // A Covenant runs transactions over the application's own databases. Make one for the process; goroutines may share it.
 type Covenant struct {
-	client    *client.Client
-	directory *directory
-	pools     map[string]Pool
-	names     []string
-	keysIn    string
-	// labels is zero if the application made no choice and all pools are strict. Labels are then off.
-	labels Labels
-	// sharingRule is zero if the application made no choice, which means SettingsSeparate with a warning.
+	client      *client.Client
+	directory   *directory
+	pools       map[string]Pool
+	names       []string
+	keysIn      string
 	sharingRule Settings
 	callTimeout time.Duration
 	log         *slog.Logger
@@ -113,13 +106,9 @@ func New(config Config) (*Covenant, error) {
 		return nil, newError(ErrSetup, "BAD_ARGUMENT", "KeysIn is %q; give one of %s", config.KeysIn, strings.Join(names, ", "))
 	}
 	if config.ConnectionSettings < 0 || config.ConnectionSettings > SettingsShared {
-		return nil, newError(ErrSetup, "BAD_ARGUMENT", "ConnectionSettings is %d; give SettingsSeparate, SettingsStrict or SettingsShared", config.ConnectionSettings)
+		return nil, newError(ErrSetup, "BAD_ARGUMENT", "ConnectionSettings is %d; give SettingsSeparate or SettingsShared", config.ConnectionSettings)
 	}
 	pools := slices.Collect(maps.Values(config.Databases))
-	labels, refusal := config.ProfilerLabels.with(pools)
-	if refusal != nil {
-		return nil, refusal
-	}
 	caller, err := client.New(client.Config{Coordinator: config.Coordinator, Credentials: config.Credentials, Timeout: config.CallTimeout, Logger: config.Logger})
 	if err != nil && testmode.IsOn() {
 		caller, err = client.New(client.Config{Coordinator: noCoordinator})
@@ -134,7 +123,6 @@ func New(config Config) (*Covenant, error) {
 		pools:       inUse(config.Databases),
 		names:       names,
 		keysIn:      config.KeysIn,
-		labels:      labels,
 		sharingRule: config.ConnectionSettings,
 		callTimeout: timeout,
 		log:         cmp.Or(config.Logger, slog.Default()),

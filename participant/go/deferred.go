@@ -163,8 +163,7 @@ func (b *branch) noteCauses(ctx context.Context, t *turn, others ...*turn) *Erro
 	return nil
 }
 
-// wanted returns the settings that a trigger should run with, and adds to mixed those on which its turns disagree. Such a setting
-// gets the only value that differs from common. If there are several, and for the role, it gets the value in last.
+// wanted returns the settings that a trigger should run with, and adds to mixed those on which its turns disagree.
 func (d *deferredChecks) wanted(trigger string, common, last, mixed settings) settings {
 	var every []settings
 	for _, c := range d.causes {
@@ -174,21 +173,10 @@ func (d *deferredChecks) wanted(trigger string, common, last, mixed settings) se
 			every = append(every, common.with(c.turn.own))
 		}
 	}
-	wanted, differing := maps.Clone(every[0]), settings{}
 	for _, one := range every {
-		maps.Copy(differing, every[0].changesTo(one))
+		maps.Copy(mixed, every[0].changesTo(one))
 	}
-	for name := range differing {
-		tenants := map[string]bool{}
-		for _, one := range every {
-			tenants[one[name]] = true
-		}
-		delete(tenants, common[name])
-		if wanted[name], mixed[name] = last[name], ""; len(tenants) == 1 && name != "role" {
-			wanted[name] = slices.Collect(maps.Keys(tenants))[0]
-		}
-	}
-	return wanted
+	return every[0]
 }
 
 // beforeCommit runs the deferred triggers that need other settings than the commit will have. It then sets those that the
@@ -222,8 +210,8 @@ func (b *branch) beforeCommit(ctx context.Context) *Error {
 	for _, name := range unnamed {
 		maps.Copy(mixed, wanted[name].changesTo(atCommit))
 	}
-	if err := b.transaction.covenant.reportMixed(b.name, mixed); err != nil {
-		return err
+	if len(mixed) > 0 {
+		return newError(ErrMisuse, "OTHER_SETTINGS", "the rows of a deferred trigger in %s had several values of %s, so nothing was committed; use one tenant in each transaction", b.name, strings.Join(slices.Sorted(maps.Keys(mixed)), ", "))
 	}
 	for len(named) > 0 {
 		next := wanted[named[0]]
@@ -241,18 +229,4 @@ func (b *branch) beforeCommit(ctx context.Context) *Error {
 		}
 	}
 	return b.write(ctx, s.actual.changesTo(atCommit))
-}
-
-func (c *Covenant) reportMixed(database string, mixed settings) *Error {
-	if len(mixed) == 0 {
-		return nil
-	}
-	why := "a deferred trigger in " + database + " runs with one value of " + strings.Join(slices.Sorted(maps.Keys(mixed)), ", ") + ", but its rows had others"
-	if c.sharingRule == SettingsStrict {
-		return newError(ErrMisuse, "OTHER_SETTINGS", "%s, so nothing was committed; use one tenant in each transaction", why)
-	}
-	if _, hasWarned := c.warnings.LoadOrStore("mixed settings", nil); !hasWarned {
-		c.log.Warn("covenant: " + why + "; use one tenant in each transaction, or set Config.ConnectionSettings to SettingsStrict to refuse this")
-	}
-	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"reflect"
 	"runtime"
-	"runtime/debug"
 	"runtime/pprof"
 	"slices"
 	"strings"
@@ -15,40 +14,6 @@ import (
 
 // A statement whose context was forgotten must not escape from its block. So a block labels its goroutine for the profiler,
 // which is the only state that Go passes on to the goroutines that it starts.
-
-// Labels says whether a block labels its goroutine for the profiler, so that a statement without its context can find it.
-type Labels int
-
-const (
-	// LabelsOn lets such a statement join in the block's own goroutine. In one that the block started, it fails the block.
-	LabelsOn Labels = iota + 1
-	// LabelsOff sets and reads no label, and needs strict pools. They refuse such a statement, but the block cannot know of
-	// that: if it ignores the error, it commits without the statement.
-	LabelsOff
-)
-
-// with checks the choice against the pools, and turns labels on if a pool is not strict.
-func (l Labels) with(pools []Pool) (Labels, *Error) {
-	switch {
-	case l < 0 || l > LabelsOff:
-		return l, newError(ErrSetup, "BAD_ARGUMENT", "ProfilerLabels is %d; give LabelsOn or LabelsOff", l)
-	case !slices.ContainsFunc(pools, func(pool Pool) bool { return !pool.isStrict }):
-		return l, nil
-	case l == LabelsOff:
-		return l, newError(ErrSetup, "BAD_ARGUMENT", "with LabelsOff, a statement without its block's context would commit by itself; call Strict on every pool")
-	}
-	return LabelsOn, nil
-}
-
-// warnOfNoLabels warns once that a refused statement might have joined a block, if labels were not off by default.
-func (c *Covenant) warnOfNoLabels(database string) {
-	if c.labels != 0 || c.openBlocks.Load() == 0 {
-		return
-	}
-	if _, hasWarned := c.warnings.LoadOrStore("no labels", nil); !hasWarned {
-		c.log.Warn("covenant: a statement without a block's context was refused, and a block that ignores the error may commit without it; set Config.ProfilerLabels to LabelsOn to let it join as in 0.1.3, or to LabelsOff to keep refusing it", "database", database, "stack", string(debug.Stack()))
-	}
-}
 
 const (
 	labelKey = "covenant"
@@ -62,8 +27,6 @@ var (
 	// blocks has the scope of each block that is running, by the address of its label.
 	blocks     sync.Map
 	blockCount atomic.Int64
-	// hasLabelled says that any block of this process has set a label.
-	hasLabelled atomic.Bool
 )
 
 // The runtime has promised to keep this function, because runtime/pprof can set labels but not read them: go.dev/issue/67401.
@@ -120,7 +83,7 @@ func isRunningABlock() bool {
 
 // enter runs the application's code with a context that names the scope. The context keeps naming it afterwards, so that a late
 // use gets an error. s is nil for the handler of a request that lacks the header covenant-context.
-func (c *Covenant) enter(ctx context.Context, s *scope, block func(context.Context) error) (err error) {
+func enter(ctx context.Context, s *scope, block func(context.Context) error) (err error) {
 	if s == nil && ctx.Value(scopeKey{}) != nil {
 		// The application has called its own handler, with a context that says where the work belongs.
 		return block(ctx)
@@ -130,13 +93,9 @@ func (c *Covenant) enter(ctx context.Context, s *scope, block func(context.Conte
 		defer s.transaction.covenant.openBlocks.Add(-1)
 	}
 	ctx = context.WithValue(ctx, scopeKey{}, s)
-	if c.labels != LabelsOn {
-		return block(ctx)
-	}
 	label := strings.Clone(labelText)
 	blocks.Store(unsafe.StringData(label), s)
 	blockCount.Add(1)
-	hasLabelled.Store(true)
 	defer func(before context.Context) {
 		pprof.SetGoroutineLabels(before)
 		blockCount.Add(-1)
@@ -150,9 +109,6 @@ func (c *Covenant) enter(ctx context.Context, s *scope, block func(context.Conte
 
 // blockOfGoroutine finds the block that this goroutine runs, or that started it.
 func blockOfGoroutine() (s *scope, isOpen, hasReturned bool) {
-	if !hasLabelled.Load() {
-		return nil, false, false
-	}
 	label, isLabelled := pprof.Label(currentLabels(), labelKey)
 	if !isLabelled {
 		return nil, false, false

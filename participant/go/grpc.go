@@ -54,7 +54,7 @@ func (c *Covenant) OptionalUnaryServerInterceptor() grpc.UnaryServerInterceptor 
 }
 
 func (c *Covenant) handleIn(ctx context.Context, s *scope, handler grpc.UnaryHandler, request any) (response any, err error) {
-	err = c.enter(ctx, s, func(ctx context.Context) (err error) {
+	err = enter(ctx, s, func(ctx context.Context) (err error) {
 		response, err = handler(ctx, request)
 		return err
 	})

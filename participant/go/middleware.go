@@ -21,7 +21,7 @@ func (c *Covenant) Middleware(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		headers := r.Header.Values(contextHeader)
 		if len(headers) == 0 {
-			c.serveIn(nil, next, w, r)
+			serveIn(nil, next, w, r)
 			return
 		}
 		t, err := c.join(r.Context(), headers)
@@ -43,7 +43,7 @@ func (c *Covenant) Middleware(next http.Handler) http.Handler {
 				writer.breakOff()
 			}
 		}()
-		c.serveIn(t.root, next, writer, r)
+		serveIn(t.root, next, writer, r)
 		hasReturned = true
 		if writer.begin(); writer.mustAbort {
 			panic(http.ErrAbortHandler)
@@ -64,9 +64,9 @@ func (c *Covenant) OptionalMiddleware(next http.Handler) http.Handler {
 	})
 }
 
-func (c *Covenant) serveIn(s *scope, handler http.Handler, w http.ResponseWriter, r *http.Request) {
+func serveIn(s *scope, handler http.Handler, w http.ResponseWriter, r *http.Request) {
 	// A handler has no error.
-	_ = c.enter(r.Context(), s, func(ctx context.Context) error {
+	_ = enter(r.Context(), s, func(ctx context.Context) error {
 		handler.ServeHTTP(w, r.WithContext(ctx))
 		return nil
 	})

@@ -34,7 +34,7 @@ func Nested(ctx context.Context, name string, block func(ctx context.Context) er
 			_ = child.end(ctx, true) // The panic goes on, and the transaction remembers a failure.
 		}
 	}()
-	err := child.transaction.covenant.enter(ctx, child, block)
+	err := enter(ctx, child, block)
 	if hasReturned = true; err != nil {
 		var own *Error
 		if own, err = parent.transaction.explain(err); own != nil && own.Kind == ErrMisuse {

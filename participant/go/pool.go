@@ -58,7 +58,6 @@ func Pgx(pool *pgxpool.Pool) Pool {
 
 // Strict makes the pool's handle refuse every statement that belongs to no transaction, unless its context came from [Outside].
 // That also catches a context that is forgotten in a worker which is older than the block, where the library cannot see the block.
-// If all pools are strict, even the block's own goroutine must pass the context, unless you choose [LabelsOn].
 func (p Pool) Strict() Pool {
 	p.isStrict = true
 	return p

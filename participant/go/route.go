@@ -92,7 +92,6 @@ func (o origin) scopeFor(ctx context.Context) (*scope, *Error) {
 	case isOwn:
 		return nil, o.noTransaction("it is inside a block; pass that block's context")
 	case o.pool().isStrict:
-		o.covenant.warnOfNoLabels(o.database)
 		return nil, o.noTransaction("its pool is strict; pass the context that Run or the middleware gives you")
 	}
 	return nil, nil
@@ -121,19 +120,38 @@ func (o origin) warnIfStray(ctx context.Context, queries ...string) {
 // scopeOfCall gives nil and no error for a call that is sent untouched.
 func scopeOfCall(ctx context.Context, allowOutside bool) (*scope, *Error) {
 	s, err := scopeIn(ctx)
-	if err == nil || !allowOutside && !isOutside(ctx) {
-		return s, err
+	if err == nil || isOutside(ctx) {
+		return s, nil
 	}
-	warnOfEscape(ctx, "a call to a service")
-	return nil, nil
+	if refusal := refuseEscape(ctx, "NO_TRANSACTION", "a call to a service", "pass the block's context, or covenant.Outside(ctx) for a call that takes effect by itself"); refusal != nil || allowOutside {
+		return nil, refusal
+	}
+	return nil, err
 }
 
-// warnOfEscape warns once of work that began inside a block without the block's context. Programs may do that on purpose.
-func warnOfEscape(ctx context.Context, what string) {
-	if s, _, _ := blockOfGoroutine(); s != nil && !isOutside(ctx) {
+// refuseEscape fails the block whose own goroutine begins work without its context, because that work would take effect by
+// itself. A goroutine that the block has only started may serve others, so there it warns once.
+func refuseEscape(ctx context.Context, code, what, cure string) *Error {
+	if isOutside(ctx) {
+		return nil
+	}
+	s, isOpen, _ := blockOfGoroutine()
+	if s != nil && !s.transaction.isOpen() || s == nil && (isOpen || ctx.Value(scopeKey{}) != nil) {
+		return nil
+	}
+	if isRunningABlock() {
+		refusal := newError(ErrMisuse, code, "%s began inside a block without its context, and was refused; %s", what, cure)
+		if s == nil {
+			// Other code has replaced the label, so the block is not known.
+			return refusal
+		}
+		return s.transaction.fail(refusal)
+	}
+	if s != nil {
 		c := s.transaction.covenant
 		if _, hasWarned := c.warnings.LoadOrStore(what, nil); !hasWarned {
-			c.log.Warn("covenant: "+what+" began inside a block without its context, so it takes effect by itself; pass the block's context, or covenant.Outside(ctx) if you mean that", "transaction_id", s.transaction.id)
+			c.log.Warn("covenant: "+what+" in a goroutine that a block started is not part of its transaction; "+cure, "transaction_id", s.transaction.id)
 		}
 	}
+	return nil
 }

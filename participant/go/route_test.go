@@ -106,87 +106,67 @@ func TestOtherCodeDoesNotJoinUnlessThePoolIsStrictAndRefusesIt(t *testing.T) {
 	equal(t, s.items(), "[2 3] [3]")
 }
 
-func TestStrictPoolsNeedNoProfilerLabels(t *testing.T) {
+func TestAForgottenContextJoinsAlsoIfAllPoolsAreStrict(t *testing.T) {
 	s := newShop(t, func(config *Config) {
 		for name, pool := range config.Databases {
 			config.Databases[name] = pool.Strict()
 		}
 	})
-	// Earlier tests have set labels. Any read of one now panics, and so does a look at the stack.
-	wasLabelled, realType, realFrame := hasLabelled.Swap(false), labelsType, blockFrame
-	labelsType, blockFrame = nil, nil
-	defer func() {
-		hasLabelled.Store(wasLabelled)
-		labelsType, blockFrame = realType, realFrame
-	}()
-	block := func(ctx context.Context) error {
-		_, isLabelled := pprof.Label(ctx, labelKey)
-		equal(t, isLabelled, false)
-		isKind(t, s.insert(forgotten, 9, "orders"), ErrMisuse, "its pool is strict")
-		tx := s.begin(ctx, "stock")
-		return errors.Join(tx.insert(forgotten, 2), tx.Commit(), s.insert(ctx, 1, both...))
-	}
-	succeed(t, s.run("", func(ctx context.Context) error { return Nested(ctx, "", block) }))
-	s.Middleware(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		isKind(t, s.insert(r.Context(), 9, "orders"), ErrMisuse, "has no header")
-	})).ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(forgotten, http.MethodPost, "/", nil))
-	equal(t, []any{s.items(), hasLabelled.Load()}, "[[1] [1 2] false]")
+	isKind(t, s.insert(forgotten, 9, "stock"), ErrMisuse, "its pool is strict")
+	succeed(t, s.run("", func(ctx context.Context) error {
+		_ = careless(s.insert(forgotten, 1, "stock"))
+		tx := s.begin(ctx, "orders")
+		return errors.Join(tx.insert(forgotten, 1), Nested(ctx, "", func(context.Context) error { return tx.insert(forgotten, 2) }), tx.Commit())
+	}))
+	equal(t, s.items(), "[1 2] [1]")
 }
 
-func strictShop(t *testing.T, labels Labels, logged *strings.Builder) *shop {
-	return newShop(t, func(config *Config) {
-		config.ProfilerLabels, config.Logger = labels, slog.New(slog.NewTextHandler(logged, nil))
-		for name, pool := range config.Databases {
-			config.Databases[name] = pool.Strict()
-		}
+func TestARunWithAForgottenContextFailsTheBlock(t *testing.T) {
+	s := newShop(t)
+	var ended context.Context
+	succeed(t, s.run("", func(ctx context.Context) error { ended = ctx; return nil }))
+	for _, other := range []context.Context{forgotten, context.WithoutCancel(ended)} {
+		s.refused(ErrMisuse, "Independent()", func(ctx context.Context) error {
+			_, err := s.Run(other, "", s.inserting(2))
+			return careless(s.insert(ctx, 1, both...), err)
+		})
+	}
+	s.refused(ErrMisuse, "NESTED", func(context.Context) (err error) {
+		pprof.Do(forgotten, pprof.Labels("span", "1"), func(context.Context) { _, err = s.Run(forgotten, "", s.inserting(2)) })
+		return err
 	})
 }
 
-func TestStrictPoolsJoinWithLabelsAndWarnOnceWithoutAChoice(t *testing.T) {
-	for labels, expected := range map[Labels]string{0: "[[1] [] 1]", LabelsOff: "[[1] [] 0]", LabelsOn: "[[1] [2 3] 0]"} {
-		var logged strings.Builder
-		s := strictShop(t, labels, &logged)
-		isKind(t, s.insert(forgotten, 9, "stock"), ErrMisuse, "its pool is strict")
-		equal(t, logged.String(), "")
-		succeed(t, s.run("", func(ctx context.Context) error {
-			_ = careless(s.insert(forgotten, 2, "stock"), s.insert(forgotten, 3, "stock"))
-			return s.insert(ctx, 1, "orders")
-		}))
-		equal(t, []any{s.items(), strings.Count(logged.String(), "ProfilerLabels")}, expected)
-	}
-}
-
-func TestAParentsTxInAChildNeedsLabelsOrTheContext(t *testing.T) {
-	for labels, expected := range map[Labels]string{0: "[false [] [] 1]", LabelsOff: "[false [] [] 0]", LabelsOn: "[true [] [1 2] 0]"} {
-		var logged strings.Builder
-		s := strictShop(t, labels, &logged)
-		err := s.run("", func(ctx context.Context) error {
-			tx := s.begin(ctx, "stock")
-			succeed(t, tx.insert(forgotten, 1))
-			equal(t, logged.String(), "")
-			return errors.Join(Nested(ctx, "", func(context.Context) error { return tx.insert(forgotten, 2) }), tx.Commit())
-		})
-		equal(t, []any{err == nil, s.items(), strings.Count(logged.String(), "ProfilerLabels")}, expected)
-	}
-}
-
-func TestLabelsCannotBeOffForAPoolThatIsNotStrict(t *testing.T) {
-	pools := map[string]Pool{"orders": Postgres(openURL(t, env(t, "ORDERS_URL")))}
-	for labels, expected := range map[Labels]string{LabelsOff: "call Strict on every pool", 7: "give LabelsOn or LabelsOff"} {
-		_, err := New(Config{Coordinator: env(t, "COVENANT_ENDPOINT"), Databases: pools, ProfilerLabels: labels})
-		isKind(t, err, ErrSetup, expected)
-	}
-}
-
-func TestARunWithAForgottenContextWarnsOnce(t *testing.T) {
+func TestARunCommitsSeparatelyOnRequestAndInAnotherGoroutine(t *testing.T) {
 	var logged strings.Builder
 	s := newShop(t, func(config *Config) { config.Logger = slog.New(slog.NewTextHandler(&logged, nil)) })
-	succeed(t, s.run("", func(ctx context.Context) error {
+	equal(t, s.run("", s.failing(func(ctx context.Context) error {
 		must(s.Run(Outside(ctx), "", s.inserting(1)))
+		must(s.Run(forgotten, "", s.inserting(2), Independent()))
 		equal(t, logged.Len(), 0)
-		return errors.Join(s.run("", s.inserting(2)), s.run("", s.inserting(3)))
-	}))
-	equal(t, strings.Count(logged.String(), "without its context"), 1)
+		return inGoroutine(func() error { return errors.Join(s.run("", s.inserting(3)), s.run("", s.inserting(4))) })
+	})), errOwn)
+	s.Middleware(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		succeed(t, s.run("", s.inserting(5)))
+	})).ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(forgotten, http.MethodPost, "/", nil))
+	equal(t, []any{s.items(), strings.Count(logged.String(), "is not part of its transaction")}, "[[1 2 3 4 5] [1 2 3 4 5] 1]")
+}
+
+func TestACallWithAForgottenContextFailsTheBlock(t *testing.T) {
+	s := newShop(t)
+	server := httptest.NewServer(s.OptionalMiddleware(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		succeed(t, s.insert(r.Context(), 2, "stock"))
+	})))
+	defer server.Close()
+	for _, allowOutside := range []bool{false, true} {
+		s.refused(ErrMisuse, "covenant.Outside(ctx)", func(ctx context.Context) error {
+			response, err := (&Transport{AllowOutside: allowOutside}).RoundTrip(must(http.NewRequestWithContext(forgotten, http.MethodPost, server.URL, nil)))
+			if err == nil {
+				err = response.Body.Close()
+			}
+			return careless(s.insert(ctx, 1, both...), err)
+		})
+	}
 }
 
 func TestAWriteThatMayHaveLeftABlockWarnsOnce(t *testing.T) {

@@ -58,7 +58,8 @@ func WithRuns(runs int) Option {
 	return func(o *options) { o.runs = runs }
 }
 
-// Independent allows a transaction inside another one. It commits by itself, whatever happens to the outer one.
+// Independent allows a transaction inside another one, which [Covenant.Run] otherwise refuses, whatever its context is.
+// It commits by itself, whatever happens to the outer one.
 func Independent() Option {
 	return func(o *options) { o.isIndependent = true }
 }
@@ -170,16 +171,14 @@ func (c *Covenant) checkRun(ctx context.Context, key string, chosen options) *Er
 	case key != "" && c.keysIn == "":
 		return newError(ErrSetup, "NO_KEY_DATABASE", "a key needs a database to be stored in; name one with KeysIn")
 	}
-	if outer, err := transactionIn(ctx); err != nil && !chosen.isIndependent {
-		warnOfEscape(ctx, "a Run")
-	} else if !chosen.isIndependent {
-		outer.mu.Lock()
-		defer outer.mu.Unlock()
-		if !outer.hasEnded {
-			return newError(ErrMisuse, "NESTED", "the context has an open transaction; work in that one, use Nested for a part that may fail alone, or give Independent() to commit this one separately")
-		}
+	if chosen.isIndependent {
+		return nil
 	}
-	return nil
+	const cure = "work in that transaction, use Nested for a part that may fail alone, or give Independent() to commit this one separately"
+	if outer, err := transactionIn(ctx); err == nil && outer.isOpen() {
+		return newError(ErrMisuse, "NESTED", "the context has an open transaction; %s", cure)
+	}
+	return refuseEscape(ctx, "NESTED", "a Run", cure)
 }
 
 // runOnce runs the block once. err is the error for the application, and own is this transaction's failure, if it knows one. The
@@ -206,7 +205,7 @@ func (c *Covenant) runOnce(ctx context.Context, id, key string, chosen options, 
 		}
 	}()
 	if own = t.claimKey(); own == nil {
-		if err = c.enter(ctx, t.root, block); err != nil {
+		if err = enter(ctx, t.root, block); err != nil {
 			t.suspectCalls()
 			own, err = t.explain(err)
 			return t, own, err

@@ -49,12 +49,6 @@ func (s *scope) isAborted() bool {
 	return s.wasAborted || s.parent != nil && s.parent.isAborted()
 }
 
-func (s *scope) hasOpenChild() bool {
-	s.transaction.mu.Lock()
-	defer s.transaction.mu.Unlock()
-	return s.transaction.innermost.depth > s.depth
-}
-
 func (s *scope) abortedAlready() *Error {
 	return newError(ErrAborted, "ENDED", "the nested transaction was aborted, so this is not part of the transaction").of(s.transaction.id)
 }

@@ -50,8 +50,6 @@ type sharing struct {
 	changes []*change
 	// pending stands for the statements since the last reading, or is nil. Any of them may have changed a setting.
 	pending *change
-	// local has the last local change of each setting, for the warning about one that a statement lacks.
-	local map[string]*change
 	// savepoints has the state at each savepoint, by its name.
 	savepoints map[string]savepoint
 	count      int
@@ -100,7 +98,7 @@ func (b *branch) read(ctx context.Context) *Error {
 		return b.otherSettings(ctx, err)
 	}
 	if s.base == nil {
-		s.base, s.left, s.actual, s.local = maps.Clone(now), settings{}, now, map[string]*change{}
+		s.base, s.left, s.actual = maps.Clone(now), settings{}, now
 	}
 	for name, value := range now {
 		if isVariable(name) && s.base[name] == "" {
@@ -118,11 +116,9 @@ func (b *branch) read(ctx context.Context) *Error {
 		if len(c.values) > 0 {
 			s.changes = append(s.changes, c)
 		}
-		for name := range c.values {
-			if c.inner == nil {
+		if c.inner == nil {
+			for name := range c.values {
 				delete(s.checks.ofWriter, name)
-			} else {
-				s.local[name] = c
 			}
 		}
 	}
@@ -249,9 +245,6 @@ func (b *branch) sit(ctx context.Context, o origin, text string, kind settingKin
 			return err
 		}
 	}
-	if kind == setsNothing && len(s.local) > 0 && b.transaction.covenant.sharingRule == 0 && isQuery(text) {
-		b.warnOfLost(o.seat)
-	}
 	if s.pending == nil {
 		s.count++
 		s.pending = &change{number: s.count, kind: kind}
@@ -271,20 +264,6 @@ func (s *sharing) turnOf(o origin) *turn {
 		t = &i.turn
 	}
 	return t
-}
-
-// warnOfLost warns once if a query lacks a local setting that another seat has made, and that SettingsShared would have given it.
-func (b *branch) warnOfLost(own *seat) {
-	s, c := &b.sharing, b.transaction.covenant
-	for name, local := range s.local {
-		isChosen := func(one *change) bool { _, isSet := one.values[name]; return isSet && one.seat == own }
-		if s.actual[name] != s.base[name] || s.actual[name] == local.values[name] || slices.ContainsFunc(s.changes, isChosen) {
-			continue
-		}
-		if _, hasWarned := c.warnings.LoadOrStore("lost setting", nil); !hasWarned {
-			c.log.Warn("covenant: a statement ran without the local value of "+name+", which holds only for the Tx that set it; set Config.ConnectionSettings to SettingsShared to let it hold for the whole block as in 0.1.4, or to SettingsSeparate to keep this", "database", b.name)
-		}
-	}
 }
 
 // mustRead reports whether a statement needs a reading first. Consecutive ordinary statements of one seat need none.
@@ -371,7 +350,6 @@ func (b *branch) undone(name string) {
 			return isKnown && c.number > at.count && (at.seat == nil || at.seat == c.seat || at.seat.isLeft.Load())
 		}
 		s.changes, s.checks.isStale = slices.DeleteFunc(s.changes, isUndone), s.checks.canTell == "true"
-		maps.DeleteFunc(s.local, func(_ string, c *change) bool { return isUndone(c) })
 	}
 }
 

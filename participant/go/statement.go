@@ -25,6 +25,8 @@ type statement struct {
 	branch *branch
 	query  string
 	kind   settingKind
+	// isReadOnly says that the server refuses its writes.
+	isReadOnly bool
 	// ctx ends with the application's context, and with the transaction's.
 	ctx    context.Context
 	cancel func()
@@ -57,7 +59,10 @@ func (o origin) start(ctx context.Context, in *scope, how traits, queries ...str
 		err = cmp.Or(err, o.inner.admit(b, query), b.session.admit(s.ctx, query))
 	}
 	if err == nil {
-		if err = b.sit(s.ctx, o, text, kind); err != nil {
+		if err = b.sit(s.ctx, o, text, kind); err == nil {
+			err = s.forbidWrites(o.inner, text)
+		}
+		if err != nil {
 			err = b.stepFailed(err)
 		}
 	}
@@ -66,7 +71,7 @@ func (o origin) start(ctx context.Context, in *scope, how traits, queries ...str
 		return nil, in.transaction.fail(err)
 	}
 	s.query, s.kind, b.isCached = text, kind, how.isCached
-	b.noteStatement(o.inner, len(queries) != 1 || !looksLikeARead(s.query))
+	b.noteStatement(o.inner, !s.isReadOnly && (len(queries) != 1 || !looksLikeARead(s.query)))
 	return s, nil
 }
 
@@ -272,6 +277,8 @@ func (s *statement) end(err error) {
 		if failure = t.fail(failure); weight(failure) >= weightOfDeadlock {
 			s.err = failure
 		}
+	} else if failure := s.allowWrites(); failure != nil {
+		_ = t.fail(b.stepFailed(failure)) // The next use of the transaction reports it.
 	} else if failure := b.afterStatement(t.ctx, s.query); failure != nil {
 		_ = t.fail(b.stepFailed(failure)) // The next use of the transaction reports it.
 	}

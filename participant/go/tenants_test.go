@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -244,23 +243,6 @@ func TestOnlyAHookThatSetsNothingDoesWithoutAFurtherConnection(t *testing.T) {
 				return cmp.Or(first, second)
 			})), want)
 		}
-	}
-}
-
-func TestALocalSettingThatAStatementLacksIsWarnedOfOnce(t *testing.T) {
-	for choice, want := range map[Settings]int{0: 1, SettingsSeparate: 0, SettingsShared: 0} {
-		var said strings.Builder
-		s := newShop(t, func(c *Config) { c.ConnectionSettings, c.Logger = choice, slog.New(slog.NewTextHandler(&said, nil)) })
-		on := sqlVisitor(s.DB("orders"), lookInOrders)
-		succeed(t, s.run("", func(ctx context.Context) error {
-			for range 2 {
-				tx, end := on.begin(ctx)
-				succeed(t, errors.Join(tx.exec(ctx, "SET LOCAL app.tenant = red"), tx.exec(ctx, "SELECT 1"), end(true)))
-				equal(t, said.String(), "")
-			}
-			return errors.Join(on.exec(ctx, "SELECT 1"), on.exec(ctx, "SELECT 1"))
-		}))
-		equal(t, strings.Count(said.String(), "without the local value of app.tenant"), want)
 	}
 }
 

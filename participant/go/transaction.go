@@ -90,6 +90,12 @@ func transactionIn(ctx context.Context) (*transaction, *Error) {
 	return s.transaction, nil
 }
 
+func (t *transaction) isOpen() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return !t.hasEnded
+}
+
 // check requires mu. It fails unless the transaction can go on.
 func (t *transaction) check() *Error {
 	if t.hasEnded {

@@ -20,7 +20,7 @@ func main() {
 	stock, stockErr := sql.Open("mysql", cmp.Or(os.Getenv("STOCK_DSN"), "shop:shop@tcp(127.0.0.1)/stock"))
 	pools := map[string]covenant.Pool{"orders": covenant.Postgres(orders).Strict(), "stock": covenant.MySQL(stock).Strict()}
 	coordinator := cmp.Or(os.Getenv("COVENANT_ENDPOINT"), "http://127.0.0.1:7400")
-	cov, err := covenant.New(covenant.Config{Coordinator: coordinator, Databases: pools, KeysIn: "orders", ProfilerLabels: covenant.LabelsOn})
+	cov, err := covenant.New(covenant.Config{Coordinator: coordinator, Databases: pools, KeysIn: "orders"})
 	if err := errors.Join(ordersErr, stockErr, err); err != nil {
 		log.Fatal(err)
 	}

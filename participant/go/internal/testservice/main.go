@@ -23,7 +23,7 @@ import (
 
 const maxIdleConnections = 16
 
-var connectionSettings = map[string]covenant.Settings{"separate": covenant.SettingsSeparate, "strict": covenant.SettingsStrict, "shared": covenant.SettingsShared}
+var connectionSettings = map[string]covenant.Settings{"separate": covenant.SettingsSeparate, "shared": covenant.SettingsShared}
 
 type request struct {
 	Key           string `json:"key"`
