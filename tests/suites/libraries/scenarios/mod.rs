@@ -146,7 +146,7 @@ const NOT_FOR_RUST: &[(&str, Scenario)] = named![
     single::a_cancelled_wait_for_a_standby_is_no_success,
     tenants::only_a_program_that_changes_a_setting_pays,
     tenants::a_deferred_trigger_sees_the_settings_of_its_statements,
-    tenants::a_strict_block_refuses_a_trigger_with_two_tenants,
+    tenants::a_trigger_with_two_tenants_is_refused,
     tenants::a_shared_block_is_one_session,
 ];
 const ONLY_FOR_RUST: &[(&str, Scenario)] =

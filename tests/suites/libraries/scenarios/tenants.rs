@@ -32,7 +32,6 @@ const BLUE: &str = "SELECT set_config('app.tenant', 'blue', true)";
 const NOBODY: &str = "SET LOCAL app.tenant = ''";
 const WEAK: &str = "SET LOCAL ROLE pg_read_all_stats";
 const OWN_ROLE: &str = "SET LOCAL ROLE NONE";
-const MIXED: &str = "runs with one value of app.tenant";
 
 fn sessions(start: Script, all: &[&[&str]]) -> Script {
     all.iter().fold(start, |script, one| script.session(ORDERS, one))
@@ -54,12 +53,6 @@ async fn has_seen(orders: &Database, expected: &[&str]) -> Result<()> {
         "the statements saw {seen:?}, and not {expected:?}"
     );
     Ok(())
-}
-
-fn count_in_log(service: &Service, text: &str) -> usize {
-    format!("{:?} {:?}", service.process.stdout(), service.process.stderr())
-        .matches(text)
-        .count()
 }
 
 pub(super) async fn only_a_program_that_changes_a_setting_pays(stage: &mut Stage) -> Result<()> {
@@ -154,37 +147,22 @@ pub(super) async fn a_deferred_trigger_sees_the_settings_of_its_statements(stage
     service.run(&script).is("committed").await?;
     orders.admin(&format!("ALTER ROLE {USER} NOSUPERUSER")).await?;
     has_seen(&orders, &["a pg_read_all_stats"]).await?;
-    ensure!(count_in_log(&service, MIXED) == 0, "{}", service.process.tail());
-
-    // One tenant holds, even if a statement without any has written to the same table.
-    let script = sessions(Script::default(), &[&[RED, A], &[NOBODY, A]]);
-    service.run(&script).is("committed").await?;
-    has_seen(&orders, &["a red", "a red"]).await?;
-    // One trigger cannot have two tenants.
-    for _ in 0..2 {
-        let script = sessions(Script::default(), &[&[RED, A], &[BLUE, A]]);
-        service.run(&script).is("committed").await?;
-        has_seen(&orders, &["a blue", "a blue"]).await?;
-    }
-    eventually(async || {
-        ensure!(count_in_log(&service, MIXED) == 1, "{}", service.process.tail());
-        Ok(())
-    })
-    .await?;
     stage.shop.settles().await
 }
 
-pub(super) async fn a_strict_block_refuses_a_trigger_with_two_tenants(stage: &mut Stage) -> Result<()> {
+pub(super) async fn a_trigger_with_two_tenants_is_refused(stage: &mut Stage) -> Result<()> {
     let orders = stage.shop.databases.orders.clone();
-    let service = start(stage, "strict", orders.url()).await?;
-    let script = sessions(write("strict tenants"), &[&[RED, A], &[BLUE, A]]);
-    let answer = service.run(&script).is("failed").await?;
-    ensure!(answer["reason"] == "OTHER_SETTINGS", "the answer is {answer}");
+    let service = start(stage, "separate", orders.url()).await?;
+    for other in [BLUE, NOBODY] {
+        let script = sessions(write("two tenants"), &[&[RED, A], &[other, A]]);
+        let answer = service.run(&script).is("failed").await?;
+        ensure!(answer["reason"] == "OTHER_SETTINGS", "the answer is {answer}");
+    }
     // Foreign keys never count.
-    let script = sessions(write("strict tenants"), &[&[RED, A, PLAIN], &[BLUE, B, PLAIN]]);
+    let script = sessions(write("two tenants"), &[&[RED, A, PLAIN], &[BLUE, B, PLAIN]]);
     service.run(&script).is("committed").await?;
     has_seen(&orders, &["a red", "b blue"]).await?;
-    stage.shop.gained(&["strict tenants"]).await
+    stage.shop.gained(&["two tenants"]).await
 }
 
 pub(super) async fn a_shared_block_is_one_session(stage: &mut Stage) -> Result<()> {

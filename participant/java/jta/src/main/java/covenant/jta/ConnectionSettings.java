@@ -4,8 +4,6 @@ package covenant.jta;
 public enum ConnectionSettings {
   /** Each keeps what it has set, and shares the rest. This is the default. */
   SEPARATE,
-  /** It also refuses a commit whose deferred triggers cannot get their statements' settings. */
-  STRICT,
   /** A transaction is one session, so what any statement sets holds for all that follow. */
   SHARED
 }

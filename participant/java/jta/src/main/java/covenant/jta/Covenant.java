@@ -160,7 +160,8 @@ public final class Covenant implements AutoCloseable {
    * deadlock's victim is run again up to 50 times more.
    *
    * @param key 1 to 255 bytes of UTF-8, or null for none
-   * @throws E the block's own exception, after the rollback
+   * @throws E the block's own exception, after the rollback. With Spring, it may also be that of a
+   *     callback's afterCommit, whose reason is CALLBACK_FAILED.
    * @throws AbortedException if nothing took effect
    * @throws UnknownOutcomeException if the block may have taken effect
    * @throws HeuristicMixedException if a branch was decided manually or lost

@@ -49,6 +49,7 @@ public final class CovenantTransaction implements Transaction {
   private final boolean isManaged;
 
   private volatile int status = STATUS_ACTIVE;
+  private volatile Throwable callbackFailure;
 
   /** Gives a framework its state back at the resume. It is set while this is suspended. */
   volatile Runnable resumeInFramework;
@@ -84,6 +85,19 @@ public final class CovenantTransaction implements Transaction {
   /** After a commit: the databases and participants where the effects are not visible yet. */
   public List<String> pending() {
     return completion.pending;
+  }
+
+  /** Whether this is a called service's part, which never learns the outcome. */
+  public boolean isCalled() {
+    return core.child != null;
+  }
+
+  /** Throws what a callback has thrown after the commit, if {@link Errors} has marked that. */
+  @SuppressWarnings("unchecked") // Other languages throw checked exceptions without declaring them.
+  public <E extends Throwable> void throwCallbackFailure() throws E {
+    if (root.callbackFailure != null) {
+      throw (E) root.callbackFailure;
+    }
   }
 
   /** Sets a level of {@link java.sql.Connection} for all databases, before the first is used. */
@@ -129,6 +143,11 @@ public final class CovenantTransaction implements Transaction {
    */
   public AbortedException refuse(String code, String message) {
     return core.state.fail(code, message);
+  }
+
+  /** As {@link #refuse}, for work that may have taken effect by itself. */
+  public void refuseTooLate(String code, String message) {
+    core.state.failPartly(code, message, null);
   }
 
   /** Publishes an event with the commit. Its subject is the key, or else the transaction's id. */
@@ -377,7 +396,7 @@ public final class CovenantTransaction implements Transaction {
       status = outcome;
       transactions.unbind(this);
       Observations.report(core, outcome, failure);
-      scope.synchronizations.afterCompletion(outcome);
+      callbackFailure = scope.synchronizations.afterCompletion(outcome);
     }
   }
 

@@ -1,7 +1,5 @@
 package covenant.jta;
 
-import static java.lang.System.Logger.Level.WARNING;
-
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.HashMap;
@@ -201,7 +199,12 @@ final class DeferredChecks {
     unnamed.values().forEach(atCommit::putAll);
     ROLES.stream().filter(last::containsKey).forEach(role -> atCommit.put(role, last.get(role)));
     unnamed.values().forEach(one -> mixed.addAll(difference(one, atCommit).keySet()));
-    report(mixed);
+    if (!mixed.isEmpty()) {
+      String why =
+          "the rows of a deferred trigger in %s had several values of %s; use one tenant in each transaction";
+      throw new TransactionAbortedException(
+          "OTHER_SETTINGS", why.formatted(branch.name, String.join(", ", mixed)));
+    }
     // The server keeps the order of the triggers in one statement.
     Map<Map<String, String>, String> groups = new LinkedHashMap<>();
     named.keySet().removeAll(unnamed.keySet());
@@ -231,7 +234,6 @@ final class DeferredChecks {
       }
       if (values.size() > 1) {
         mixed.add(name);
-        values.removeIf(one -> ROLES.contains(name) || one.isEmpty() || one.equals(base.get(name)));
       }
       if (values.size() == 1 && !values.contains(Objects.toString(last.get(name), ""))) {
         wanted.put(name, values.iterator().next());
@@ -244,21 +246,5 @@ final class DeferredChecks {
     Map<String, String> changes = new HashMap<>(next);
     changes.keySet().removeIf(name -> Objects.equals(old.get(name), next.get(name)));
     return changes;
-  }
-
-  private void report(Set<String> mixed) {
-    if (mixed.isEmpty()) {
-      return;
-    }
-    String why =
-        "a deferred trigger in %s runs with one value of %s, but its rows had others; use one tenant in each transaction"
-            .formatted(branch.name, String.join(", ", mixed));
-    if (branch.core.setup.sharingRule == ConnectionSettings.STRICT) {
-      throw new TransactionAbortedException("OTHER_SETTINGS", why);
-    }
-    if (branch.core.setup.warnings.add("mixed settings")) {
-      Background.LOG.log(
-          WARNING, why + ", or set covenant.connection-settings to strict to refuse this");
-    }
   }
 }

@@ -1,7 +1,6 @@
 package covenant.jta;
 
 import static java.lang.System.Logger.Level.DEBUG;
-import static java.lang.System.Logger.Level.WARNING;
 import static java.util.concurrent.TimeUnit.SECONDS;
 
 import covenant.jta.ConnectionHook.Checkout;
@@ -241,16 +240,11 @@ final class PoolHooks {
       handle.seat.origin = new Origin(values, names, isSure);
       return;
     }
-    String why = "no further connection can show what the DataSource would set";
-    if (isSure || branch.core.setup.sharingRule == ConnectionSettings.STRICT) {
-      throw branch.state.fail(Settings.refusal(source.name(), new SQLException(why))).forJdbc();
-    }
-    if (branch.core.setup.warnings.add("pool's hook")) {
-      String what =
-          "a connection to {0} has the settings of an earlier one, because {1}; if that chooses"
-              + " tenants, do so in a DelegatingDataSource";
-      Background.LOG.log(WARNING, what, source.name(), why);
-    }
+    String why =
+        "no further connection can show what the DataSource would set. Enlarge its pool, or choose"
+            + " tenants in a DelegatingDataSource. If it chooses none, set"
+            + " covenant.connection-settings=shared";
+    throw branch.state.fail(Settings.refusal(source.name(), new SQLException(why))).forJdbc();
   }
 
   /** The settings of the connection that the DataSource gives now, or null if it gives none. */

@@ -63,6 +63,10 @@ final class Runs<T, E extends Exception> {
           }
           throw state.partialEffect;
         }
+        if (Errors.reason(e).equals(Errors.CALLBACK_FAILED)) {
+          // This transaction has committed, or a separate one that its block has begun.
+          throw e;
+        }
         if (hasBlockFailed && transaction.core.hasFailedCall) {
           // The cancelled statement may have been the other service's.
           state.findDeadlock(e);
@@ -141,6 +145,7 @@ final class Runs<T, E extends Exception> {
       inDoubt.put(transaction.id(), new InDoubt<>(transaction.completion, value));
       return null;
     }
+    transaction.<E>throwCallbackFailure();
     return new Done<>(value, false, transaction.id(), transaction.pending());
   }
 

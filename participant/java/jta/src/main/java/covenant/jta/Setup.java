@@ -13,7 +13,6 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentSkipListMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Semaphore;
@@ -49,9 +48,6 @@ final class Setup {
 
   final Limits limits;
   final ConnectionSettings sharingRule;
-
-  /** The subjects of the warnings that were logged. Each is logged only once. */
-  final Set<String> warnings = ConcurrentHashMap.newKeySet();
 
   /** Null in production. */
   volatile TestMode testMode;

@@ -59,7 +59,9 @@ final class Synchronizations {
     return interposedDone < interposed.size() ? interposed.get(interposedDone++) : null;
   }
 
-  void afterCompletion(int status) {
+  /** Runs them all. Returns the first error that is meant for the application, or null. */
+  Throwable afterCompletion(int status) {
+    Throwable failure = null;
     List<Synchronization> all;
     synchronized (this) {
       all = new ArrayList<>(interposed);
@@ -69,9 +71,13 @@ final class Synchronizations {
       try {
         callback.afterCompletion(status);
       } catch (Throwable e) {
-        // A caller takes any exception from a commit for a failure, and repeats the work.
+        // JTA's commit cannot throw it, because its callers would repeat the work.
         Background.LOG.log(WARNING, "afterCompletion failed, which does not change the outcome", e);
+        if (failure == null && Errors.reason(e).equals(Errors.CALLBACK_FAILED)) {
+          failure = e;
+        }
       }
     }
+    return failure;
   }
 }

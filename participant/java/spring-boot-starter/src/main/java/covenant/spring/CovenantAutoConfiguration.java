@@ -1,5 +1,6 @@
 package covenant.spring;
 
+import jakarta.servlet.Filter;
 import com.zaxxer.hikari.HikariDataSource;
 import covenant.client.CovenantClient;
 import covenant.jta.Covenant;
@@ -151,9 +152,13 @@ public final class CovenantAutoConfiguration {
     private static final int ORDER = -50;
 
     @Bean
-    @ConditionalOnBooleanProperty(name = "covenant.join-callers", matchIfMissing = true)
-    FilterRegistrationBean<CovenantFilter> covenantFilter(Covenant covenant) {
-      var registration = new FilterRegistrationBean<>(new CovenantFilter(covenant));
+    FilterRegistrationBean<Filter> covenantFilter(Covenant covenant, CovenantProperties properties) {
+      String why =
+          "this service does not join its callers' transactions; if only your own services can"
+              + " send it the header covenant-context, set covenant.join-callers=true";
+      var registration =
+          new FilterRegistrationBean<>(
+              properties.joinCallers() ? new CovenantFilter(covenant) : CovenantFilter.refusing(why));
       registration.setDispatcherTypes(DispatcherType.REQUEST);
       registration.setOrder(ORDER);
       return registration;

@@ -23,7 +23,7 @@ import org.springframework.boot.convert.DurationUnit;
  * @param lockTimeout The longest wait for a lock in a database. Unless this is set, it applies only
  *     to global transactions.
  * @param joinCallers Whether a request with the header covenant-context runs in its caller's
- *     transaction. Turn it off in a service that outside requests reach.
+ *     transaction. Otherwise it is refused, because its sender would decide the commit.
  */
 @ConfigurationProperties(CovenantProperties.PREFIX)
 public record CovenantProperties(
@@ -34,7 +34,7 @@ public record CovenantProperties(
     String keysIn,
     @DefaultValue("30s") @DurationUnit(ChronoUnit.SECONDS) Duration timeout,
     @DefaultValue("5s") @DurationUnit(ChronoUnit.SECONDS) Duration lockTimeout,
-    @DefaultValue("true") boolean joinCallers) {
+    @DefaultValue("false") boolean joinCallers) {
   static final String PREFIX = "covenant";
 
   /**

@@ -22,14 +22,13 @@ final class ModeSelector implements ImportSelector {
 
   @Override
   public String[] selectImports(AnnotationMetadata unused) {
+    Wiring.checkNames(environment);
     Choice choice = Wiring.of(environment).mode();
     if (choice == null && Wiring.namesOwnPools(environment)) {
-      choice = Choice.LOCAL;
-      LogFactory.getLog(ModeSelector.class)
-          .warn(
-              "covenant.mode is not set, so this application keeps Spring's local transaction managers."
-                  + " If it was written for Narayana, Atomikos or Covenant 0.1.3, it may lose writes; set"
-                  + " covenant.mode=jta then. Otherwise set covenant.mode=local");
+      throw new IllegalStateException(
+          "covenant.mode is not set. Set covenant.mode=local to keep Spring's own transaction"
+              + " managers. Set covenant.mode=jta if the application was written for a JTA provider,"
+              + " such as Narayana or Atomikos, because local mode could lose its writes");
     }
     return new String[] {(choice == Choice.LOCAL ? LocalMode.class : JtaMode.class).getName()};
   }

@@ -1,5 +1,6 @@
 package covenant.spring;
 
+import covenant.spring.core.RawPools;
 import covenant.jta.Covenant;
 import covenant.jta.CovenantDataSource;
 import covenant.jta.CovenantTransactionManager;
@@ -162,6 +163,10 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
       return bean;
     }
     seen.add(pool);
+    if (wiring.outside().contains(name)) {
+      // A transaction may use it before the checks at the end of the start.
+      RawPools.allow(pool);
+    }
     String database = databaseByBean.get(name);
     if (wiring.routers().contains(name) && Routes.routerIn(pool) == null) {
       if (database != null) {
@@ -180,22 +185,15 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
                 .toList();
     nameTargets(name, pool);
     if (!unknown.isEmpty() && (database != null || Routes.reachesCovenant(pool))) {
-      warnOfUnknown(name, unknown.get(0));
+      checkDeclared(name, unknown.get(0));
     }
     if (database == null || Routes.takesPart(pool)) {
       return Routes.routerIn(pool) instanceof DynamicRouter && Routes.reachesCovenant(pool)
           ? follow(name, pool)
           : bean;
     }
-    if (Routes.poolsOf(pool).size() > 1) {
-      Router router = Routes.routerIn(pool);
-      String problem = IS_ROUTER.formatted(name, database, router.cure(name));
-      if (!(router instanceof DynamicRouter)) {
-        throw new IllegalStateException(problem);
-      }
-      // Applications whose transactions write to one pool rely on this, and other writes are
-      // refused.
-      LogFactory.getLog(OwnPools.class).warn(problem);
+    if (Routes.poolsOf(pool).size() > 1 || Routes.routerIn(pool) instanceof DynamicRouter) {
+      throw new IllegalStateException(IS_ROUTER.formatted(name, database, Routes.routerIn(pool).cure(name)));
     }
     return wrap(database, pool);
   }
@@ -214,27 +212,19 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
             wiring.outside().contains(bean)
                 || seen.contains(one)
                 || outside.containsAll(Routes.poolsOf(one));
-    List<DataSource> unnamed =
-        Routes.poolsOf(source).stream().filter(isOutside.or(Routes::isOurs).negate()).toList();
-    if (!unnamed.isEmpty() && targetsIn(bean).isEmpty()) {
-      // An application that names only the beans behind it may keep a replica there.
-      outside.addAll(unnamed);
-      LogFactory.getLog(OwnPools.class)
-          .warn("some pools of " + bean + " stay outside transactions; " + router.cure(bean));
-    }
     DataSource following =
         router.following(source, beans.getBean(CovenantTransactionManager.class), isOutside);
     seen.add(following);
     return following;
   }
 
-  private void warnOfUnknown(String bean, DataSource unknown) {
+  private void checkDeclared(String bean, DataSource unknown) {
     if (!wiring.pools().contains(bean) && !ScopedProxyUtils.isScopedTarget(bean)) {
       String why =
-          "the starter does not know the %s of the bean %s, and takes it for one database. If that is"
-              + " right, add the bean to covenant.pools. If it is a router, statements may reach the wrong"
-              + " database; add it to covenant.routers, and name the bean of each pool with covenant.beans.NAME";
-      LogFactory.getLog(OwnPools.class).warn(why.formatted(unknown.getClass().getName(), bean));
+          "the starter does not know the %s of the bean %s. If it leads to one database, add the bean"
+              + " to covenant.pools. If it is a router, add it to covenant.routers, and name the bean"
+              + " of each pool with covenant.beans.NAME";
+      throw new IllegalStateException(why.formatted(unknown.getClass().getName(), bean));
     }
   }
 
@@ -270,17 +260,11 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
   private Object wrap(String database, DataSource pool) {
     Covenant covenant = beans.getBean(Covenant.class);
     CovenantDataSource ours = XaPools.add(covenant, wiring, database, pool);
-    Router router = Routes.routerIn(pool);
     return Proxies.around(
         pool,
         (Proxies.OfPool)
             call -> {
               Object[] arguments = call.getArguments();
-              if (router instanceof DynamicRouter dynamic
-                  && call.getMethod().getName().equals("getConnection")
-                  && arguments.length == 0) {
-                return dynamic.connectAsOne(ours, covenant.transactionManager());
-              }
               return switch (call.getMethod().getName()) {
                 case "getConnection" ->
                     arguments.length == 0

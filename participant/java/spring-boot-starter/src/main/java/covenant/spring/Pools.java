@@ -46,9 +46,10 @@ final class Pools implements AutoCloseable {
     }
     if (first == null
         && !byName.isEmpty()
+        && !Wiring.namesOwnPools(environment)
+        && Wiring.of(environment).outside().isEmpty()
         && binder.bind(FIRST_POOL, Bindable.mapOf(String.class, String.class)).isBound()) {
-      LogFactory.getLog(Pools.class)
-          .warn(FIRST_POOL + " applies to none of Covenant's pools; set covenant.primary");
+      throw new IllegalStateException(FIRST_POOL + " applies to no pool; remove it, or set covenant.primary");
     }
   }
 

@@ -60,9 +60,9 @@ final class StartUpChecks implements SmartInitializingSingleton {
                           || named.isOutside(pool)
                           || (pool != bean && dataSources.containsValue(pool)));
       if (!isAllowed) {
-        reportOutside(name, bean);
+        throw refusal(name, bean);
       }
-      RawPools.ignore(bean);
+      RawPools.allow(bean);
     });
     covenant.connectInBackground();
   }
@@ -72,7 +72,7 @@ final class StartUpChecks implements SmartInitializingSingleton {
     return !pools.isEmpty() && pools.stream().allMatch(isAllowed);
   }
 
-  private void reportOutside(String name, DataSource bean) {
+  private static IllegalStateException refusal(String name, DataSource bean) {
     String cure =
         Routes.routerIn(bean) != null
             ? Routes.routerIn(bean).cure(name)
@@ -81,14 +81,9 @@ final class StartUpChecks implements SmartInitializingSingleton {
     if (Routes.unknownIn(bean).contains(bean)) {
       cure += ". If it is a router over named pools, add it to covenant.routers";
     }
-    String problem =
+    return new IllegalStateException(
         "the statements of the data source %s would take effect at once, even inside a transaction; %s"
-            .formatted(name, cure);
-    if (Wiring.namesOwnPools(context.getEnvironment())) {
-      throw new IllegalStateException(problem);
-    }
-    // Such an application has given Covenant pools of its own, and may keep this one on purpose.
-    LogFactory.getLog(StartUpChecks.class).warn(problem);
+            .formatted(name, cure));
   }
 
   static void checkNamed(String property, String value, Collection<String> databases) {

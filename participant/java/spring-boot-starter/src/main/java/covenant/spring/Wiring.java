@@ -1,5 +1,14 @@
 package covenant.spring;
 
+import java.util.HashSet;
+import java.util.TreeSet;
+import org.springframework.boot.context.properties.bind.BindContext;
+import org.springframework.boot.context.properties.bind.BindHandler;
+import org.springframework.boot.context.properties.bind.Bindable;
+import org.springframework.boot.context.properties.source.ConfigurationPropertyName;
+import org.springframework.boot.context.properties.source.ConfigurationPropertySources;
+import org.springframework.boot.context.properties.source.IterableConfigurationPropertySource;
+import org.springframework.core.env.SystemEnvironmentPropertySource;
 import covenant.jta.ConnectionSettings;
 import java.util.Map;
 import java.util.Set;
@@ -12,7 +21,8 @@ import org.springframework.core.env.Environment;
  * The properties that say which of the application's own beans take part in transactions.
  *
  * @param mode With 'local', the application keeps Spring's transaction managers. With 'jta', it
- *     gets a JtaTransactionManager, as with Narayana.
+ *     gets a JtaTransactionManager, as with Narayana. It is required unless the starter makes all
+ *     pools.
  * @param beans The names of existing DataSource beans, each under the name of its agent. A pool
  *     that exists only inside a router is named as BEAN/KEY.
  * @param outside What may take effect at once, even inside a transaction: the names of DataSource
@@ -26,8 +36,7 @@ import org.springframework.core.env.Environment;
  *     through XA. All replicas must give the same one.
  * @param brokerPool Settings of the broker's JmsPoolXAConnectionFactory, such as max-connections.
  * @param connectionSettings With 'separate', each connection of a transaction keeps the schema,
- *     role and variables that it has set. 'strict' also refuses a commit whose deferred triggers
- *     cannot get them. With 'shared', what any connection sets holds for all.
+ *     role and variables that it has set. With 'shared', what any connection sets holds for all.
  */
 @ConfigurationProperties(CovenantProperties.PREFIX)
 record Wiring(
@@ -47,6 +56,41 @@ record Wiring(
   static CovenantProperties properties(Environment environment) {
     return Binder.get(environment)
         .bindOrCreate(CovenantProperties.PREFIX, CovenantProperties.class);
+  }
+
+  /**
+   * Refuses a property that neither record knows. Spring Boot's own check needs a single class for
+   * the prefix. The environment's variables are left out, because the command shares their prefix.
+   */
+  static void checkNames(Environment environment) {
+    Set<ConfigurationPropertyName> known = new HashSet<>();
+    BindHandler noting =
+        new BindHandler() {
+          @Override
+          public <T> Bindable<T> onStart(
+              ConfigurationPropertyName name, Bindable<T> target, BindContext context) {
+            known.add(name);
+            return target;
+          }
+        };
+    var prefix = ConfigurationPropertyName.of(CovenantProperties.PREFIX);
+    Binder.get(environment).bind(prefix, Bindable.of(Wiring.class), noting);
+    Binder.get(environment).bind(prefix, Bindable.of(CovenantProperties.class), noting);
+    Set<ConfigurationPropertyName> unknown = new TreeSet<>();
+    for (var source : ConfigurationPropertySources.get(environment)) {
+      if (source instanceof IterableConfigurationPropertySource names
+          && !(source.getUnderlyingSource() instanceof SystemEnvironmentPropertySource)) {
+        names.stream().filter(prefix::isAncestorOf).forEach(unknown::add);
+      }
+    }
+    // The elements of a list are not read if another source overrides it.
+    unknown.removeIf(
+        name ->
+            known.contains(name) || (name.isLastElementIndexed() && known.contains(name.getParent())));
+    if (!unknown.isEmpty()) {
+      throw new IllegalStateException(
+          "Covenant does not know the properties " + unknown + "; correct or remove them");
+    }
   }
 
   /** Whether the application has given its existing pools to Covenant. */

@@ -67,23 +67,25 @@ class ModesTest {
 
   @ParameterizedTest
   @CsvSource({
-    "'', spring.datasource, false, 1", "local, spring.datasource, false, 0",
-        "JTA, spring.datasource, true, 0",
-    "'', covenant.databases.orders, true, 0", "local, covenant.databases.orders, false, 0",
-        "jta, covenant.databases.orders, true, 0"
+    "local, spring.datasource, false",
+    "JTA, spring.datasource, true",
+    "'', covenant.databases.orders, true",
+    "local, covenant.databases.orders, false",
+    "jta, covenant.databases.orders, true"
   })
-  void thePropertyChoosesTheManager(String mode, String pool, boolean isJta, int warnings) {
-    try (Logged logged = new Logged()) {
-      bare.withPropertyValues("covenant.mode=" + mode, pool + ".url=" + URL)
-          .run(context -> {
-            assertThat(context.getBean(PlatformTransactionManager.class))
-                .isInstanceOf(isJta ? JtaTransactionManager.class : JdbcTransactionManager.class);
-            assertAtomic(context);
-          });
-      assertThat(logged.lines())
-          .hasSize(warnings)
-          .allMatch(line -> line.contains("covenant.mode=jta"));
-    }
+  void thePropertyChoosesTheManager(String mode, String pool, boolean isJta) {
+    bare.withPropertyValues("covenant.mode=" + mode, pool + ".url=" + URL)
+        .run(context -> {
+          assertThat(context.getBean(PlatformTransactionManager.class))
+              .isInstanceOf(isJta ? JtaTransactionManager.class : JdbcTransactionManager.class);
+          assertAtomic(context);
+        });
+  }
+
+  @Test
+  void anApplicationWithItsOwnPoolMustChoose() {
+    bare.withPropertyValues("spring.datasource.url=" + URL)
+        .run(context -> assertThat(context).getFailure().rootCause().hasMessageContainingAll("covenant.mode=local", "covenant.mode=jta"));
   }
 
   record NeedsJta(JtaTransactionManager manager) {}
@@ -160,18 +162,13 @@ class ModesTest {
     }
   }
 
-  @ParameterizedTest
-  @CsvSource({"'', 1", "homemade, 0"})
-  void anUnknownKindWorksWithOneWarningUntilItIsDeclared(String pools, int warnings) {
-    try (Logged logged = new Logged()) {
-      bare.withBean(
-              "homemade", DataSource.class, () -> new Homemade(new DriverManagerDataSource(URL)))
-          .withPropertyValues("covenant.mode=local", "covenant.pools=" + pools)
-          .run(ModesTest::assertAtomic);
-      assertThat(logged.lines())
-          .hasSize(warnings)
-          .allMatch(line -> line.contains("covenant.pools") && line.contains("covenant.routers"));
-    }
+  @Test
+  void anUnknownKindStopsTheStartUntilItIsDeclared() {
+    var unknown =
+        bare.withBean("homemade", DataSource.class, () -> new Homemade(new DriverManagerDataSource(URL)))
+            .withPropertyValues("covenant.mode=local");
+    unknown.run(context -> assertThat(context).getFailure().hasMessageContainingAll("covenant.pools", "covenant.routers"));
+    unknown.withPropertyValues("covenant.pools=homemade").run(ModesTest::assertAtomic);
   }
 
   static class HomemadeRouter {

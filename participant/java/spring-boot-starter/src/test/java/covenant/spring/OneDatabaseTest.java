@@ -43,7 +43,7 @@ class OneDatabaseTest {
     return hasStarter
         ? plain
             .withConfiguration(AutoConfigurations.of(CovenantAutoConfiguration.class))
-            .withPropertyValues("covenant.primary=orders")
+            .withPropertyValues("covenant.mode=local", "covenant.primary=orders")
         : plain;
   }
 

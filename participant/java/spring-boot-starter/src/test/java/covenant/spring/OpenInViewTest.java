@@ -91,6 +91,7 @@ class OpenInViewTest {
         .withUserConfiguration(hasOwnPool ? new Class<?>[] {OwnPool.class} : new Class<?>[0])
         .withPropertyValues(
             "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
+            hasOwnPool ? "covenant.mode=local" : "covenant.mode=jta",
             hasOwnPool
                 ? "covenant.primary=orders"
                 : "covenant.databases.orders.url=" + Servers.jdbcUrl("ORDERS_URL"))

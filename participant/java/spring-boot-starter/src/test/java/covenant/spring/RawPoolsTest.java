@@ -1,5 +1,14 @@
 package covenant.spring;
 
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import covenant.jta.Errors;
+import org.junit.jupiter.api.BeforeEach;
+import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
+import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.transaction.support.TransactionCallback;
+import org.springframework.boot.jdbc.autoconfigure.DataSourceTransactionManagerAutoConfiguration;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import covenant.jta.Covenant;
@@ -16,25 +25,18 @@ import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** An application that adopts no pool may keep a raw one, and is warned once. */
+/** A pool that does not take part is refused, unless the application allows it. */
 class RawPoolsTest {
   private enum Way {
     COMMIT,
-    ROLLBACK,
     RUN,
     METHOD_IN_RUN
   }
 
-  private final Logged logged = new Logged();
   private final ApplicationContextRunner shop =
       new ApplicationContextRunner()
           .withConfiguration(AutoConfigurations.of(CovenantAutoConfiguration.class))
           .withPropertyValues("covenant.databases.orders.url=" + Servers.jdbcUrl("ORDERS_URL"));
-
-  @AfterEach
-  void close() {
-    logged.close();
-  }
 
   private static DataSource raw() {
     return new DriverManagerDataSource(Servers.jdbcUrl("ORDERS_URL"));
@@ -42,46 +44,74 @@ class RawPoolsTest {
 
   private static void use(ApplicationContext context, DataSource pool, Way way) throws Exception {
     var method = new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
-    var jdbc = new JdbcTemplate(pool);
+    TransactionCallback<Integer> work =
+        status -> {
+          new JdbcTemplate(pool).execute("SELECT 1");
+          return context.getBean("ordersJdbcTemplate", JdbcTemplate.class).update("INSERT INTO spring_item VALUES (1)");
+        };
     Covenant covenant = context.getBean(Covenant.class);
     switch (way) {
-      case COMMIT -> method.execute(status -> jdbc.queryForList("SELECT 1"));
-      case ROLLBACK ->
-          method.executeWithoutResult(status -> {
-            jdbc.queryForList("SELECT 1");
-            status.setRollbackOnly();
-          });
-      case RUN -> covenant.run(null, tx -> jdbc.queryForList("SELECT 1"));
-      default -> covenant.run(null, tx -> method.execute(status -> jdbc.queryForList("SELECT 1")));
+      case COMMIT -> method.execute(work);
+      case RUN -> covenant.run(null, tx -> work.doInTransaction(null));
+      default -> covenant.run(null, tx -> method.execute(work));
     }
   }
 
-  @Test
-  void anUnnamedBeanGetsOneWarningUnlessItIsAllowed() {
-    for (String outside : List.of("raw", "jms")) {
-      shop.withBean("raw", DataSource.class, RawPoolsTest::raw)
-          .withPropertyValues("covenant.outside=" + outside)
-          .run(context -> use(context, context.getBean("raw", DataSource.class), Way.COMMIT));
-    }
-    assertThat(logged.lines())
-        .singleElement()
-        .asString()
-        .contains("WARN", "covenant.beans.NAME=raw", "covenant.outside=raw");
+  private static List<String> items() {
+    return Servers.sql("orders", "SELECT id FROM spring_item");
+  }
+
+  @BeforeEach
+  void empty() {
+    Servers.table("orders", "spring_item", "(id int)");
   }
 
   @Test
-  void anyOtherPoolGetsOneWarningWhenATransactionUsesIt() {
-    shop.run(context -> {
+  void anUnnamedBeanStopsTheStartUnlessItIsAllowed() {
+    var withRaw = shop.withBean("raw", DataSource.class, RawPoolsTest::raw);
+    withRaw.run(context -> assertThat(context).getFailure().hasMessageContainingAll("covenant.beans.NAME=raw", "covenant.outside=raw"));
+    withRaw
+        .withPropertyValues("covenant.outside=raw")
+        .run(context -> {
+          DataSource allowed = context.getBean("raw", DataSource.class);
+          use(context, allowed, Way.COMMIT);
+          use(context, new LazyConnectionDataSourceProxy(allowed), Way.RUN);
+        });
+    assertThat(items()).hasSize(2);
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"jta", "local"})
+  void anyOtherPoolFailsEachTransactionThatUsesIt(String mode) {
+    DataSource pool = raw();
+    inMode(mode).run(context -> {
+      new JdbcTemplate(pool).execute("SELECT 1");
       for (Way way : Way.values()) {
-        DataSource pool = raw();
-        new JdbcTemplate(pool).execute("SELECT 1");
-        use(context, context.getBean(DataSource.class), way);
-        assertThat(logged.lines()).hasSize(way.ordinal());
-        use(context, pool, way);
-        use(context, pool, way);
-        assertThat(logged.lines()).as(way.name()).hasSize(way.ordinal() + 1);
+        Exception error = assertThrows(Exception.class, () -> use(context, pool, way));
+        assertThat(error).as(way.name()).hasStackTraceContaining("covenant.outside");
+        assertThat(Errors.reason(error) + " " + Errors.effect(error)).isEqualTo("NOT_JOINED PARTIAL");
       }
     });
-    assertThat(logged.lines()).allMatch(line -> line.contains("Covenant.dataSource"));
+    assertThat(items()).isEmpty();
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"jta", "local"})
+  void aPoolWithATransactionOfItsOwnIsOutside(String mode) {
+    DataSource pool = raw();
+    var own = new TransactionTemplate(new JdbcTransactionManager(pool));
+    inMode(mode).run(context -> {
+      var ours = new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
+      var orders = context.getBean("ordersJdbcTemplate", JdbcTemplate.class);
+      String insert = "INSERT INTO spring_item VALUES (1)";
+      own.execute(status -> ours.execute(inner -> orders.update(insert)));
+      ours.execute(status -> own.execute(inner -> new JdbcTemplate(pool).update(insert)));
+    });
+    assertThat(items()).hasSize(2);
+  }
+
+  private ApplicationContextRunner inMode(String mode) {
+    return shop.withPropertyValues("covenant.mode=" + mode)
+        .withConfiguration(AutoConfigurations.of(DataSourceTransactionManagerAutoConfiguration.class));
   }
 }

@@ -1,5 +1,6 @@
 package covenant.spring;
 
+import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
@@ -125,7 +126,7 @@ class SendersTest {
 
   @ParameterizedTest
   @ValueSource(strings = {"method", "run", "JTA"})
-  void eachSendThatFailsAfterTheCommitIsLoggedAndCounted(String outermost) {
+  void eachSendThatFailsAfterTheCommitIsReportedAndCounted(String outermost) {
     Servers.table("orders", "spring_item", "(id int)");
     application.run(context -> {
       var meters = new SimpleMeterRegistry();
@@ -141,8 +142,8 @@ class SendersTest {
           };
       try (Logged logged = new Logged()) {
         switch (outermost) {
-          case "method" -> method.execute(work);
-          case "run" -> covenant.run(null, transaction -> method.execute(work));
+          case "method" -> assertFailsAfterTheCommit(() -> method.execute(work));
+          case "run" -> assertFailsAfterTheCommit(() -> covenant.run(null, transaction -> method.execute(work)));
           default -> {
             covenant.transactionManager().begin();
             method.execute(work);
@@ -150,11 +151,28 @@ class SendersTest {
           }
         }
         assertThat(logged.lines())
-            .hasSize(3)
+            .hasSize(1)
             .allMatch(line -> line.matches("ERROR the transaction has committed.*was not sent.*"));
       }
       assertThat(failed.count() - before).isEqualTo(3);
     });
     assertThat(Servers.sql("orders", "SELECT id FROM spring_item")).containsExactly("1");
+  }
+
+  /** JMS and Kafka commit in afterCommit. RabbitMQ does so later, where Spring only logs errors. */
+  private static void assertFailsAfterTheCommit(ThrowingCallable work) {
+    assertThatThrownBy(work).hasMessage("the broker is down").satisfies(error -> assertThat(error.getSuppressed()).hasSize(1));
+  }
+
+  @Test
+  void aCalledServiceRefusesEachSendThatWaitsForTheCommit() {
+    List<Runnable> sends = sendsThatFailAtCommit();
+    application
+        .withPropertyValues("covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"))
+        .run(context -> {
+          for (Runnable send : sends) {
+            assertThatThrownBy(() -> CallbacksTest.call(context, send)).hasStackTraceContaining("NO_CALLBACK");
+          }
+        });
   }
 }

@@ -1,5 +1,9 @@
 package covenant.spring;
 
+import java.util.Map;
+import org.springframework.core.env.MapPropertySource;
+import org.springframework.core.env.StandardEnvironment;
+import org.springframework.core.env.SystemEnvironmentPropertySource;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
@@ -88,7 +92,10 @@ class StartUpTest {
       textBlock =
           """
           covenant.keys-in=ordres | give one of [orders]
-          covenant.beans.stock=pool | covenant.beans.stock is
+          covenant.beans.stock=pool | covenant.mode is not set
+          covenant.follow-threads=false | [covenant.follow-threads]; correct or remove
+          covenant.databases.orders.user=shop | [covenant.databases.orders.user]; correct or remove
+          covenant.connection-settings=strict | covenant.connection-settings
           covenant.timeout=0 | the timeout is
           covenant.databases.stock.url=mysql://127.0.0.1/stock | covenant.databases.stock.url must begin with jdbc:
           covenant.databases.stock.url=jdbc:mysql://127.0.0.1/stock | add the dependency com.mysql:mysql-connector-j
@@ -98,6 +105,33 @@ class StartUpTest {
   void aWrongPropertySaysWhatToDo(String property, String advice) {
     shop.withPropertyValues(property)
         .run(context -> assertThat(context).getFailure().hasStackTraceContaining(advice));
+  }
+
+  @Test
+  void everySpellingOfAKnownPropertyIsAcceptedAndSoAreTheCommandsVariables() {
+    shop.withPropertyValues(
+            "covenant.keysIn=orders",
+            "covenant.lock_timeout=3",
+            "covenant.mode=",
+            "covenant.outside[0]=jms",
+            "covenant.databases.orders.hikari.data-source-properties.ApplicationName=shop")
+        .withInitializer(context -> {
+          var sources = context.getEnvironment().getPropertySources();
+          sources.addLast(new MapPropertySource("older", Map.of("covenant.outside[0]", "kafka", "covenant.outside[1]", "rabbit")));
+          String name = StandardEnvironment.SYSTEM_ENVIRONMENT_PROPERTY_SOURCE_NAME;
+          sources.replace(name, new SystemEnvironmentPropertySource(name, Map.of("COVENANT_ACTOR", "cron")));
+        })
+        .run(context -> assertThat(context).hasNotFailed());
+  }
+
+  @Test
+  void aPropertyThatWouldHaveNoEffectStopsTheStart() {
+    shop.withPropertyValues("covenant.mode=local", "covenant.beans.stock=pool")
+        .run(context -> assertThat(context).getFailure().hasMessageContaining("covenant.beans.stock is"));
+    shop.withPropertyValues(
+            "covenant.databases.archive.url=" + Servers.jdbcUrl("ORDERS_URL"),
+            "spring.datasource.hikari.schema=red")
+        .run(context -> assertThat(context).getFailure().hasStackTraceContaining("applies to no pool"));
   }
 
   @Test
@@ -135,7 +169,7 @@ class StartUpTest {
   void aTestMayLeaveOutTheDatabase() {
     new ApplicationContextRunner()
         .withConfiguration(AutoConfigurations.of(CovenantAutoConfiguration.class))
-        .withPropertyValues("covenant.primary=orders", "covenant.keys-in=orders")
+        .withPropertyValues("covenant.mode=local", "covenant.primary=orders", "covenant.keys-in=orders")
         .run(context -> assertThat(context).hasNotFailed());
   }
 
@@ -157,7 +191,7 @@ class StartUpTest {
         bare.withBean(
                 "first", DataSource.class, HikariDataSource::new, bean -> bean.setPrimary(true))
             .withBean("second", DataSource.class, HikariDataSource::new)
-            .withPropertyValues("covenant.primary=orders");
+            .withPropertyValues("covenant.mode=local", "covenant.primary=orders");
     two.run(context ->
         assertThat(context).getFailure().hasMessageContaining("covenant.beans.NAME=second"));
     two.withPropertyValues("covenant.outside=second")
@@ -172,9 +206,6 @@ class StartUpTest {
                         .unwrap(CovenantDataSource.class)
                         .name())
                 .isEqualTo("stock"));
-    // An application that adopts no pool may keep a raw one on purpose.
-    shop.withBean("raw", DataSource.class, HikariDataSource::new)
-        .run(context -> assertThat(context).hasNotFailed());
   }
 
   @Test

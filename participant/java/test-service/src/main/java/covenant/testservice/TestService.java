@@ -35,6 +35,10 @@ public class TestService {
   }
 
   static ConfigurableApplicationContext start(Map<String, String> environment) {
+    return application(environment).run("--covenant.join-callers=true");
+  }
+
+  static SpringApplication application(Map<String, String> environment) {
     URI listen = URI.create("http://" + variable(environment, "LISTEN"));
     Map<String, Object> properties = new HashMap<>();
     properties.put("spring.main.banner-mode", "off");
@@ -52,7 +56,7 @@ public class TestService {
     database(properties, "stock", URI.create(variable(environment, "STOCK_URL")));
     SpringApplication application = new SpringApplication(TestService.class);
     application.setDefaultProperties(properties);
-    return application.run();
+    return application;
   }
 
   /** Turns an agent's URL into the starter's properties. */

@@ -105,6 +105,19 @@ class ServicesTest {
   }
 
   @Test
+  void aServiceThatDoesNotSayThatItJoinsRefusesACaller() throws Exception {
+    Map<String, String> environment = new HashMap<>(System.getenv());
+    environment.put("LISTEN", "127.0.0.1:0");
+    try (var other = TestService.application(environment).run()) {
+      String its = "http://127.0.0.1:" + other.getEnvironment().getProperty("local.server.port");
+      assertRun("JOIN_REFUSED", "", insert("orders", 1), call(its, insert("stock", 1)));
+      assertItems("[[], []]");
+      assertEquals(200, send(post("/run", "", insert("stock", 2)).uri(URI.create(its + "/run"))).statusCode());
+    }
+    assertItems("[[], [2]]");
+  }
+
+  @Test
   void aChainOfServicesCommitsOncePerKey() throws Exception {
     String key = "'key':'" + UUID.randomUUID() + "','timeout_ms':20000,";
     String wait = "{'wait':'" + url + "/ready'}";

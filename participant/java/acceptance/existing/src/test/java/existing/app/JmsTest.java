@@ -109,9 +109,8 @@ class JmsTest extends OnTwoDatabases {
     deliverThreeTimes("own", listener -> listen("own", spring, message -> listener.accept("")));
   }
 
-  @ParameterizedTest
-  @ValueSource(booleans = {true, false})
-  void aFailureAfterTheCommitDoesNotBringTheMessageBack(boolean hasManager) {
+  @Test
+  void aFailureAfterTheCommitDoesNotBringTheMessageBack() {
     AtomicInteger deliveries = new AtomicInteger();
     TransactionSynchronization failing =
         new TransactionSynchronization() {
@@ -130,7 +129,7 @@ class JmsTest extends OnTwoDatabases {
           ways.add(Way.SECOND_JDBC_TEMPLATE, deliveries.incrementAndGet());
           TransactionSynchronizationManager.registerSynchronization(failing);
         };
-    listen("late", hasManager ? spring : null, message -> inMethod(work));
+    listen("late", spring, message -> inMethod(work));
     jms.convertAndSend("late", "pen");
     Servers.await("the message is handled", () -> !rows().isEmpty());
     stopListening();

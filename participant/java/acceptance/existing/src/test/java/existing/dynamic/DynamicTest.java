@@ -116,6 +116,7 @@ class DynamicTest {
           .withUserConfiguration(Routes.class)
           .withPropertyValues(
               "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
+              "covenant.mode=local",
               "spring.datasource.dynamic.hikari.max-pool-size=2",
               POOL.formatted("master", Servers.jdbcUrl("ORDERS_URL")),
               POOL.formatted("stock_1", Servers.jdbcUrl("STOCK_URL")),
@@ -314,23 +315,11 @@ class DynamicTest {
   }
 
   @Test
-  void aRouterThatIsNamedAsOneDatabaseWritesOnlyToOnePool() {
+  void aRouterThatIsNamedAsOneDatabaseStopsTheStart() {
     unnamed
         .withUserConfiguration(OnJdbc.class)
         .withPropertyValues("covenant.primary=orders")
-        .run(context -> {
-          App app = new App(context);
-          app.inRun(() -> {
-            app.inMethod(app::add);
-            app.routes()
-                .inCopy(() -> app.inMethod(() -> app.jdbc().queryForList("SELECT n FROM packet")));
-          });
-          for (Runnable add : List.<Runnable>of(app::add, app::addOnConnection)) {
-            assertThatThrownBy(() -> app.inMethod(() -> app.routes().inStock(add)))
-                .hasStackTraceContaining("covenant.beans.NAME=BEAN/KEY");
-          }
-          assertThat(counts()).isEqualTo("1 0");
-        });
+        .run(context -> assertThat(context).getFailure().hasStackTraceContaining("[dataSource/copy, dataSource/master, dataSource/stock_1]"));
   }
 
   @Test

@@ -37,7 +37,7 @@ class NamingTest {
               AutoConfigurations.of(
                   CovenantAutoConfiguration.class,
                   ClassUtils.resolveClassName("covenant.spring.FallbackManager", null)))
-          .withPropertyValues("covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"));
+          .withPropertyValues("covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"), "covenant.mode=local");
 
   @BeforeEach
   void fill() {
@@ -197,6 +197,7 @@ class NamingTest {
     Servers.table("stock", "crate", "(id int, n int, version int)");
     bare.withUserConfiguration(OnStartersPools.class)
         .withPropertyValues(
+            "covenant.mode=jta",
             "covenant.databases.orders.url=" + Servers.jdbcUrl("ORDERS_URL"),
             "covenant.databases.stock.url=" + Servers.jdbcUrl("STOCK_URL"))
         .run(context -> {

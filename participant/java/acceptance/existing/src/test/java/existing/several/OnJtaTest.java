@@ -98,6 +98,7 @@ class OnJtaTest {
           .withUserConfiguration(TwoManagers.class)
           .withPropertyValues(
               "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
+              "covenant.mode=local",
               "covenant.beans.orders=one",
               "covenant.beans.stock=two");
 

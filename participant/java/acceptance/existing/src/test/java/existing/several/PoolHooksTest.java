@@ -160,7 +160,7 @@ class PoolHooksTest {
         kind,
         isMysql,
         poolSize,
-        "strict",
+        "separate",
         shop -> {
           assertThat(shop.visit(look, red, blue, null, red)).containsExactly(red, blue, none, red);
           assertThat(shop.visit(look, null, blue, red)).containsExactly(none, blue, red);
@@ -174,33 +174,26 @@ class PoolHooksTest {
         "orders",
         "CREATE OR REPLACE FUNCTION hooks_become() RETURNS text LANGUAGE sql"
             + " AS $$ SELECT concat(current_schema, set_config('search_path', 'pg_catalog', true)) $$");
-    for (String kind : List.of("wrapper", "subclass")) {
-      run(
-          kind,
-          false,
-          2,
-          "separate",
-          shop ->
-              assertThat(shop.visit("SELECT public.hooks_become()", null, null))
-                  .containsExactly("publicpg_catalog", "pg_catalogpg_catalog"));
-    }
+    String look = "SELECT public.hooks_become()";
+    run("wrapper", false, 2, "separate", shop -> assertThat(shop.visit(look, null, null)).containsExactly("publicpg_catalog", "pg_catalogpg_catalog"));
+    run("subclass", false, 2, "separate", shop -> assertThatThrownBy(() -> shop.visit(look, null, null)).hasStackTraceContaining("OTHER_SETTINGS"));
     Servers.sql("orders", "DROP FUNCTION hooks_become");
   }
 
   @Test
-  void otherCodeInAFullPoolGoesOnUnlessTheRuleIsStrict() {
+  void otherCodeInAFullPoolIsRefusedUnlessTheSettingsAreShared() {
     String look = "SELECT current_schema";
     run(
         "subclass",
         false,
         1,
-        "separate",
+        "shared",
         shop -> assertThat(shop.visit(look, null, null)).containsExactly("public", "public"));
     run(
         "subclass",
         false,
         1,
-        "strict",
+        "separate",
         shop ->
             assertThatThrownBy(() -> shop.visit(look, "pg_catalog", "information_schema"))
                 .hasStackTraceContaining("OTHER_SETTINGS"));

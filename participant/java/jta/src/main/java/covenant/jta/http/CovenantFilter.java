@@ -44,6 +44,19 @@ public final class CovenantFilter implements Filter {
     this.covenant = Objects.requireNonNull(covenant, "covenant");
   }
 
+  /** A filter for a service that joins no caller. It answers such requests with 403. */
+  public static Filter refusing(String why) {
+    return (in, out, chain) -> {
+      if (in instanceof HttpServletRequest request
+          && out instanceof HttpServletResponse response
+          && request.getHeader(Call.CONTEXT_HEADER) != null) {
+        refuse(response, 403, "JOIN_REFUSED", why);
+      } else {
+        chain.doFilter(in, out);
+      }
+    };
+  }
+
   @Override
   public void doFilter(ServletRequest in, ServletResponse out, FilterChain chain)
       throws IOException, ServletException {
@@ -60,7 +73,7 @@ public final class CovenantFilter implements Filter {
           covenant.join(
               String.join(",", Collections.list(request.getHeaders(Call.CONTEXT_HEADER))));
     } catch (AbortedException e) {
-      refuse(response, CALLERS_FAULTS.contains(e.code()) ? 400 : 503, e.code(), e);
+      refuse(response, CALLERS_FAULTS.contains(e.code()) ? 400 : 503, e.code(), e.getMessage());
       return;
     }
     HeldResponse held = new HeldResponse(response);
@@ -75,29 +88,28 @@ public final class CovenantFilter implements Filter {
               response,
               isConflict ? 409 : 500,
               isConflict ? "CONFLICT" : "REQUEST_FAILED",
-              inside.handled);
+              inside.handled.getMessage());
           return;
         }
         response.setHeader(Call.RECEIPT_HEADER, joined.prepare());
       }
     } catch (AbortedException e) {
-      refuse(response, e instanceof ConflictException ? 409 : 500, e.code(), e);
+      refuse(response, e instanceof ConflictException ? 409 : 500, e.code(), e.getMessage());
       return;
     } catch (IOException | ServletException | RuntimeException e) {
       if (!joined.isConflict(e)) {
         throw e;
       }
-      refuse(response, 409, "CONFLICT", e);
+      refuse(response, 409, "CONFLICT", e.getMessage());
       return;
     }
     held.send();
   }
 
   /** The body has only the error's code, because the message may quote data. */
-  private static void refuse(HttpServletResponse response, int status, String code, Throwable why)
+  private static void refuse(HttpServletResponse response, int status, String code, String why)
       throws IOException {
-    LOG.log(
-        WARNING, "a request in a transaction is answered with {0}: {1}", status, why.getMessage());
+    LOG.log(WARNING, "a request in a transaction is answered with {0}: {1}", status, why);
     if (!response.isCommitted()) {
       response.reset();
       response.setStatus(status);

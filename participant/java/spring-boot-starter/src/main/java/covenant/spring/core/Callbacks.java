@@ -1,5 +1,7 @@
 package covenant.spring.core;
 
+import covenant.jta.CovenantTransaction;
+import covenant.jta.Errors;
 import covenant.jta.CovenantTransactionManager;
 import java.util.ArrayList;
 import java.util.Collections;
@@ -34,7 +36,7 @@ public final class Callbacks {
 
   /** Lets the added ones release their sessions, takes them off the thread, and returns them. */
   public List<TransactionSynchronization> takeAdded() {
-    RawPools.warnOfUsed();
+    before.stream().filter(RawPools.class::isInstance).forEach(TransactionSynchronization::beforeCompletion);
     List<TransactionSynchronization> added = added();
     replaceWith(added);
     TransactionSynchronizationUtils.triggerBeforeCompletion();
@@ -42,12 +44,20 @@ public final class Callbacks {
     return added;
   }
 
-  /** Keeps the errors of afterCommit from the caller, who would take them for a rollback. */
-  static void shieldCommit() {
-    var callbacks = TransactionSynchronizationManager.getSynchronizations();
-    if (callbacks.size() != 1 || callbacks.get(0) != RawPools.WATCH) {
-      replaceWith(List.of(new Waiting(callbacks)));
-    }
+  /**
+   * Makes Spring run every afterCommit before it gives the caller the first error. That may also be
+   * the error of a callback that another thread has left with the transaction.
+   */
+  static void runAllAfterCommit(CovenantTransaction transaction) {
+    var callbacks = new ArrayList<>(TransactionSynchronizationManager.getSynchronizations());
+    callbacks.add(
+        new TransactionSynchronization() {
+          @Override
+          public void afterCommit() {
+            transaction.throwCallbackFailure();
+          }
+        });
+    replaceWith(List.of(new Waiting(callbacks)));
   }
 
   public static void replace(TransactionSynchronization old, TransactionSynchronization next) {
@@ -191,36 +201,53 @@ public final class Callbacks {
       callbacks.forEach(TransactionSynchronization::resume);
     }
 
+    /** All run despite an error, because one of them may acknowledge a listener's message. */
     @Override
     public void afterCommit() {
+      Throwable first = null;
       for (TransactionSynchronization callback : callbacks) {
-        afterTheCommit(callback, callback::afterCommit);
+        try {
+          callback.afterCommit();
+        } catch (Throwable e) {
+          if (!Errors.reason(e).equals("CALLBACK_FAILED")) {
+            Errors.markAfterCommit(e);
+            FAILURES.increment();
+          }
+          if (first == null) {
+            first = e;
+          } else if (first != e) {
+            first.addSuppressed(e);
+          }
+        }
+      }
+      if (first != null) {
+        rethrow(first);
       }
     }
 
+    @SuppressWarnings("unchecked") // Kotlin throws checked exceptions without declaring them.
+    private static <E extends Throwable> void rethrow(Throwable error) throws E {
+      throw (E) error;
+    }
+
+    /** RabbitMQ's channels and event listeners work here. Plain Spring only logs their errors too. */
     @Override
     public void afterCompletion(int status) {
       if (status != STATUS_COMMITTED) {
         TransactionSynchronizationUtils.invokeAfterCompletion(callbacks, status);
         return;
       }
-      // RabbitMQ's channels and transactional event listeners do their work here.
       for (TransactionSynchronization callback : callbacks) {
-        afterTheCommit(callback, () -> callback.afterCompletion(status));
-      }
-    }
-
-    /** The later callbacks still run, because one of them may acknowledge a listener's message. */
-    private static void afterTheCommit(TransactionSynchronization callback, Runnable step) {
-      try {
-        step.run();
-      } catch (Throwable e) {
-        FAILURES.increment();
-        String what =
-            "the transaction has committed, but %s failed after that. A message that it had to send"
-                + " was not sent, unless only the broker's answer was lost. Do not repeat the"
-                + " transaction; emit an event for a message that must not be lost";
-        LogFactory.getLog(Callbacks.class).error(what.formatted(callback.getClass().getName()), e);
+        try {
+          callback.afterCompletion(status);
+        } catch (Throwable e) {
+          FAILURES.increment();
+          String what =
+              "the transaction has committed, but %s failed after that. A message that it had to send"
+                  + " was not sent, unless only the broker's answer was lost. Do not repeat the"
+                  + " transaction; emit an event for a message that must not be lost";
+          LogFactory.getLog(Callbacks.class).error(what.formatted(callback.getClass().getName()), e);
+        }
       }
     }
   }

@@ -1,5 +1,7 @@
 package covenant.spring.core;
 
+import covenant.jta.CovenantTransaction;
+import covenant.jta.CovenantTransactionManager;
 import jakarta.transaction.TransactionSynchronizationRegistry;
 import java.util.List;
 import org.springframework.transaction.jta.JtaAfterCompletionSynchronization;
@@ -14,11 +16,16 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 final class DeferredCallbacks implements TransactionSynchronization {
   private List<TransactionSynchronization> callbacks = List.of();
 
-  /** Where the callbacks go if the method is a nested transaction that commits; otherwise null. */
-  private final TransactionSynchronizationRegistry parent;
+  private final CovenantTransactionManager transactions;
 
-  DeferredCallbacks(TransactionSynchronizationRegistry parent) {
-    this.parent = parent;
+  /** The method is a nested transaction, whose parent gets the callbacks if it commits. */
+  private final boolean isChild;
+
+  private boolean hasMethodReturned;
+
+  DeferredCallbacks(CovenantTransactionManager transactions, boolean isChild) {
+    this.transactions = transactions;
+    this.isChild = isChild;
   }
 
   /** Spring goes through a copy of the list, so the others still get this call. */
@@ -31,18 +38,27 @@ final class DeferredCallbacks implements TransactionSynchronization {
     TransactionSynchronizationManager.clearSynchronization();
     TransactionSynchronizationManager.initSynchronization();
     TransactionSynchronizationManager.registerSynchronization(this);
+    CovenantTransaction transaction = transactions.getTransaction();
+    if (transaction != null && transaction.isCalled()) {
+      new CalledService(transaction).check(callbacks);
+    }
+  }
+
+  @Override
+  public void afterCommit() {
+    if (hasMethodReturned) {
+      new Callbacks.Waiting(callbacks).afterCommit();
+    }
+    hasMethodReturned = true;
   }
 
   @Override
   public void afterCompletion(int status) {
     TransactionSynchronization all = new Callbacks.Waiting(callbacks);
-    if (parent != null && status == STATUS_COMMITTED) {
-      parent.registerInterposedSynchronization(new JtaAfterCompletionSynchronization(List.of(all)));
-      return;
+    if (isChild && status == STATUS_COMMITTED) {
+      transactions.registerInterposedSynchronization(new JtaAfterCompletionSynchronization(List.of(all)));
+    } else {
+      all.afterCompletion(status);
     }
-    if (status == STATUS_COMMITTED) {
-      all.afterCommit();
-    }
-    all.afterCompletion(status);
   }
 }

@@ -76,19 +76,8 @@ public final class DynamicRouter implements Router {
                 call.getMethod().getName().equals("getConnection")
                         && call.getArguments().length == 0
                         && transactions.getTransaction() != null
-                    ? FollowingConnection.open(transactions, chosen, key -> false)
+                    ? FollowingConnection.open(transactions, chosen)
                     : call.proceed());
-  }
-
-  /** A router that is named as one database gives a transaction only the pool of its first key. */
-  public Object connectAsOne(DataSource ours, CovenantTransactionManager transactions)
-      throws SQLException {
-    if (transactions.getTransaction() == null) {
-      return ours.getConnection();
-    }
-    String first = Objects.toString(transactions.getResource(router), key());
-    transactions.putResource(router, first);
-    return FollowingConnection.open(transactions, unused -> ours, key -> differ(first, key));
   }
 
   boolean differ(String key, String other) {

@@ -31,7 +31,6 @@ final class FollowingConnection implements InvocationHandler {
   private final CovenantTransactionManager transactions;
   private final CovenantTransaction transaction;
   private final Function<CovenantTransaction, DataSource> chosen;
-  private final Predicate<String> isUnreachable;
   private final String firstKey = DynamicRouter.key();
   private final DataSource firstPool;
   private final Connection first;
@@ -44,27 +43,23 @@ final class FollowingConnection implements InvocationHandler {
 
   private FollowingConnection(
       CovenantTransactionManager transactions,
-      Function<CovenantTransaction, DataSource> chosen,
-      Predicate<String> isUnreachable)
+      Function<CovenantTransaction, DataSource> chosen)
       throws SQLException {
     this.transactions = transactions;
     this.transaction = transactions.getTransaction();
     this.chosen = chosen;
-    this.isUnreachable = isUnreachable;
     firstPool = chosen.apply(transaction);
     first = firstPool.getConnection();
   }
 
   /**
    * @param chosen gives the pool for the thread's key
-   * @param isUnreachable whether that pool is not the one that a key means
    */
   static Object open(
       CovenantTransactionManager transactions,
-      Function<CovenantTransaction, DataSource> chosen,
-      Predicate<String> isUnreachable)
+      Function<CovenantTransaction, DataSource> chosen)
       throws SQLException {
-    return proxy(Connection.class, new FollowingConnection(transactions, chosen, isUnreachable));
+    return proxy(Connection.class, new FollowingConnection(transactions, chosen));
   }
 
   private static Object proxy(Class<?> type, InvocationHandler handler) {
@@ -109,7 +104,7 @@ final class FollowingConnection implements InvocationHandler {
       byRoute.put(route, connect(chosen.apply(transaction), bound));
     }
     Connection target =
-        isUnreachable.test(route.key) ? null : bound == null ? first : byRoute.get(route);
+        bound == null ? first : byRoute.get(route);
     Object statement =
         AopUtils.invokeJoinpointUsingReflection(target == null ? first : target, method, arguments);
     return target == null ? onlyReading(statement, method.getReturnType(), route.key) : statement;

@@ -100,7 +100,7 @@ public abstract class JoinedMethod {
     resumeOuter = Callbacks.suspend();
     staying = Set.copyOf(TransactionSynchronizationManager.getResourceMap().keySet());
     step.run();
-    TransactionSynchronizationManager.registerSynchronization(RawPools.WATCH);
+    TransactionSynchronizationManager.registerSynchronization(new RawPools(transaction));
   }
 
   /**
@@ -220,7 +220,7 @@ public abstract class JoinedMethod {
       release();
     } finally {
       resumeOuter.run();
-      waiting.remove(RawPools.WATCH);
+      waiting.removeIf(RawPools.class::isInstance);
       waiting.addAll(last);
       Callbacks.awaitOutcome(transactions, waiting);
     }

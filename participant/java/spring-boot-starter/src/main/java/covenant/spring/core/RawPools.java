@@ -1,40 +1,63 @@
 package covenant.spring.core;
 
+import covenant.jta.CovenantTransaction;
 import java.util.Collections;
+import java.util.List;
 import java.util.Set;
 import java.util.WeakHashMap;
 import javax.sql.DataSource;
-import org.apache.commons.logging.LogFactory;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /**
- * Warns once of each pool that does not take part in transactions and was used in one. Spring binds
- * such a pool's connection to the thread until the transaction ends, which makes the use visible.
+ * Fails a transaction that has used a pool which neither takes part nor is allowed outside. Spring
+ * binds such a pool's connection to the thread until the transaction ends, which makes the use
+ * visible, although only afterwards.
+ *
+ * @param transaction null in the transaction of a manager that is no bean
  */
-public enum RawPools implements TransactionSynchronization {
-  WATCH;
-
-  private static final Set<DataSource> KNOWN =
+public record RawPools(CovenantTransaction transaction) implements TransactionSynchronization {
+  private static final Set<DataSource> ALLOWED =
       Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
 
-  /** The application has allowed this pool, or has been warned of it. */
-  public static void ignore(DataSource pool) {
-    KNOWN.add(pool);
+  /** Spring may bind the target of a wrapper in its place, so that is allowed too. */
+  public static void allow(DataSource pool) {
+    ALLOWED.add(pool);
+    if (pool instanceof DelegatingDataSource wrapper && wrapper.getTargetDataSource() != null) {
+      allow(wrapper.getTargetDataSource());
+    }
   }
 
-  static void warnOfUsed() {
-    for (Object key : TransactionSynchronizationManager.getResourceMap().keySet()) {
-      if (key instanceof DataSource pool && KNOWN.add(pool) && !Routes.takesPart(pool)) {
-        String problem =
-            "a transaction has used a %s that is not Covenant's, so those statements took effect"
-                + " outside it; use the data source that Covenant.dataSource returns, name the"
-                + " pool's bean with covenant.beans.NAME, or allow that bean with covenant.outside";
-        // The stack shows which transaction it was.
-        LogFactory.getLog(RawPools.class)
-            .warn(problem.formatted(pool.getClass().getName()), new Throwable("it ended here"));
-      }
+  /** Only a manager can read whether a connection is bound for a transaction. */
+  private static final class Probe extends DataSourceTransactionManager {
+    private static final long serialVersionUID = 1;
+
+    Probe(DataSource source) {
+      super(source);
     }
+
+    boolean hasTransaction() {
+      return isExistingTransaction(doGetTransaction());
+    }
+  }
+
+  /** Whether a manager has begun a transaction on the connection that is bound under this key. */
+  public static boolean hasBegun(Object key) {
+    return key instanceof DataSource source && new Probe(source).hasTransaction();
+  }
+
+  private static boolean isAllowed(DataSource source) {
+    if (ALLOWED.contains(source)) {
+      return true;
+    }
+    List<DataSource> pools = Routes.poolsOf(source);
+    if (pools.isEmpty() || !pools.stream().allMatch(one -> ALLOWED.contains(one) || Routes.isOurs(one))) {
+      return false;
+    }
+    ALLOWED.add(source);
+    return true;
   }
 
   /** It comes before the callbacks that take their connections off the thread. */
@@ -43,8 +66,17 @@ public enum RawPools implements TransactionSynchronization {
     return HIGHEST_PRECEDENCE;
   }
 
+  /** A pool in a transaction of its own manager is outside on purpose. */
   @Override
   public void beforeCompletion() {
-    warnOfUsed();
+    for (Object key : TransactionSynchronizationManager.getResourceMap().keySet()) {
+      if (transaction != null && key instanceof DataSource pool && !isAllowed(pool) && !hasBegun(pool)) {
+        String why =
+            "the transaction has used a %s that is not Covenant's, so those statements took effect"
+                + " by themselves; make that pool a bean, and name it with covenant.beans.NAME or"
+                + " allow it with covenant.outside";
+        transaction.refuseTooLate("NOT_JOINED", why.formatted(pool.getClass().getName()));
+      }
+    }
   }
 }

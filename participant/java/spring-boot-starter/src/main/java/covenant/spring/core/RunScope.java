@@ -1,5 +1,6 @@
 package covenant.spring.core;
 
+import covenant.jta.CovenantTransaction;
 import jakarta.transaction.Status;
 import jakarta.transaction.Synchronization;
 import java.util.List;
@@ -37,7 +38,8 @@ final class RunScope implements TransactionSynchronization {
     TransactionSynchronizationManager.initSynchronization();
     TransactionSynchronizationManager.setActualTransactionActive(true);
     TransactionSynchronizationManager.registerSynchronization(scope);
-    TransactionSynchronizationManager.registerSynchronization(RawPools.WATCH);
+    CovenantTransaction transaction = spring.transactions.getTransaction();
+    TransactionSynchronizationManager.registerSynchronization(new RawPools(transaction));
     scope.resume();
     try {
       spring.joinOpenSessions();
@@ -51,6 +53,9 @@ final class RunScope implements TransactionSynchronization {
         spring.sessions.joinUnprepared(spring.transactions);
         TransactionSynchronizationUtils.triggerBeforeCommit(false);
         scope.releaseSessions();
+        if (transaction.isCalled()) {
+          spring.transactions.registerInterposedSynchronization(new CalledService(transaction));
+        }
       }
 
       @Override
@@ -132,8 +137,7 @@ final class RunScope implements TransactionSynchronization {
     try {
       releaseSessions();
       if (status == STATUS_COMMITTED) {
-        Callbacks.shieldCommit();
-        TransactionSynchronizationUtils.triggerAfterCommit();
+        new Callbacks.Waiting(TransactionSynchronizationManager.getSynchronizations()).afterCommit();
       }
     } finally {
       List<TransactionSynchronization> all =

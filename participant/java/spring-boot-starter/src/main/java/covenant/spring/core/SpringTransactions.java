@@ -225,9 +225,10 @@ public class SpringTransactions extends JtaTransactionManager {
   @Override
   protected void doCommit(DefaultTransactionStatus status) {
     if (childOf(status) == null) {
+      CovenantTransaction transaction = transactions.getTransaction();
       commitRoot(status);
       if (status.isNewSynchronization()) {
-        Callbacks.shieldCommit();
+        Callbacks.runAllAfterCommit(transaction);
       }
       return;
     }
@@ -296,7 +297,7 @@ public class SpringTransactions extends JtaTransactionManager {
     if (isOutermostInRun && isGlobalRollbackOnParticipationFailure()) {
       run.enter(status, definition);
     } else if (status.isNewSynchronization()) {
-      TransactionSynchronizationManager.registerSynchronization(RawPools.WATCH);
+      TransactionSynchronizationManager.registerSynchronization(new RawPools(transactions.getTransaction()));
       // An EntityManager would never flush again if it joined in a read-only method.
       boolean isReadOnly = TransactionSynchronizationManager.isCurrentTransactionReadOnly();
       TransactionSynchronizationManager.setCurrentTransactionReadOnly(
@@ -359,6 +360,6 @@ public class SpringTransactions extends JtaTransactionManager {
     }
     JtaRoots.methodEnds(transactions, Set.of());
     TransactionSynchronizationManager.registerSynchronization(
-        new DeferredCallbacks(isOutermostChild ? transactions : null));
+        new DeferredCallbacks(transactions, isOutermostChild));
   }
 }

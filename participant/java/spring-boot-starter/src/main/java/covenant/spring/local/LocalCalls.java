@@ -1,5 +1,6 @@
 package covenant.spring.local;
 
+import covenant.spring.core.RawPools;
 import covenant.jta.ConnectionHook;
 import covenant.jta.ConnectionHook.Owner;
 import covenant.jta.CovenantTransaction;
@@ -88,7 +89,7 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
     return Map.copyOf(TransactionSynchronizationManager.getResourceMap()).entrySet().stream()
         .filter(bound -> Part.all().noneMatch(part -> part.holder == bound.getValue()))
         .anyMatch(
-            bound -> holds(bound.getValue(), isIt) && !OtherManagers.hasBegun(bound.getKey()));
+            bound -> holds(bound.getValue(), isIt) && !RawPools.hasBegun(bound.getKey()));
   }
 
   @Override

@@ -16,24 +16,6 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 final class OtherManagers {
   private OtherManagers() {}
 
-  /** Only a manager can read whether a connection is bound for a transaction. */
-  private static final class Probe extends DataSourceTransactionManager {
-    private static final long serialVersionUID = 1;
-
-    Probe(DataSource source) {
-      super(source);
-    }
-
-    boolean hasTransaction() {
-      return isExistingTransaction(doGetTransaction());
-    }
-  }
-
-  /** Whether a manager has begun a transaction on the connection that is bound under this key. */
-  static boolean hasBegun(Object key) {
-    return key instanceof DataSource source && new Probe(source).hasTransaction();
-  }
-
   /** The manager's own object for such a transaction, which its method would join, or null. */
   static Object transactionFor(OwnManager manager) {
     Object held = TransactionSynchronizationManager.getResource(manager.source());

@@ -113,7 +113,7 @@ final class Part {
         && TransactionSynchronizationManager.getResource(manager.source()) != holder
         // An application that only unbinds the connection leaves Spring's callbacks on the thread.
         && !(TransactionSynchronizationManager.isSynchronizationActive()
-            && TransactionSynchronizationManager.getSynchronizations().contains(RawPools.WATCH));
+            && TransactionSynchronizationManager.getSynchronizations().stream().anyMatch(RawPools.class::isInstance));
   }
 
   /** Lets the manager open its sessions. */
