@@ -10,7 +10,6 @@ covenant = Covenant(
     getenv("COVENANT_ENDPOINT", "http://127.0.0.1:7400"),
     databases={"orders": getenv("ORDERS_URL", "postgres://shop:shop@127.0.0.1/orders")},
     keys_in="orders",
-    follow_threads=False,
 )
 warehouse = httpx.Client(base_url=getenv("WAREHOUSE_URL", "http://127.0.0.1:8001"), transport=Transport(), timeout=10)
 

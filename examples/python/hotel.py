@@ -10,7 +10,6 @@ from covenant_sql.wsgi import Middleware
 covenant = Covenant(
     getenv("COVENANT_ENDPOINT", "http://127.0.0.1:7400"),
     databases={"stock": getenv("STOCK_URL", "mysql://shop:shop@127.0.0.1/stock")},
-    follow_threads=False,
 )
 
 

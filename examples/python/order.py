@@ -9,7 +9,7 @@ databases = {
     "orders": getenv("ORDERS_URL", "postgres://shop:shop@127.0.0.1/orders"),  # or your own pool
     "stock": getenv("STOCK_URL", "mysql://shop:shop@127.0.0.1/stock"),
 }
-covenant = Covenant(endpoint, databases, keys_in="orders", follow_threads=False)
+covenant = Covenant(endpoint, databases, keys_in="orders")
 
 with covenant.transaction(key="order-17") as tx:  # a second run raises AlreadyDone
     order = tx.connection("orders").execute("INSERT INTO orders (item) VALUES ('pen') RETURNING id").fetchone()[0]

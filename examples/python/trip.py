@@ -17,7 +17,6 @@ covenant = Covenant(
         "orders": getenv("ORDERS_URL", "postgres://shop:shop@127.0.0.1/orders"),
         "stock": getenv("STOCK_URL", "mysql://shop:shop@127.0.0.1/stock"),
     },
-    follow_threads=False,
 )
 HOTEL = getenv("HOTEL_URL", "http://127.0.0.1:8002")
 transport = Transport()

@@ -36,7 +36,7 @@ pub(super) async fn start(
 }
 
 /// Loads "orders" and "stock" from the dumps that belong to this coordinator.
-async fn load(fixture: &Path, name: &str) -> Result<[Database; 2]> {
+pub(super) async fn load(fixture: &Path, name: &str) -> Result<[Database; 2]> {
     let orders = Database::postgres(ORDERS, &[]).await?;
     let stock = orders.another(STOCK).await?;
     load_into([orders, stock], fixture, name).await

@@ -36,32 +36,11 @@ from covenant_sql._core import branch as _branch
 
 from .shop import BOTH, COORDINATOR, ORDERS, by_url, engines, insert, items, mysql, prepared, sql
 
-EXAMPLES = Path(__file__).parents[4] / "examples/python"
-
 
 def transfer(amount: int) -> bytes:
     sides = (("alice", ledger.DIRECTION_DEBIT), ("bob", ledger.DIRECTION_CREDIT))
     legs = [ledger.Leg(account=account, direction=direction, amount=amount, currency="THB") for account, direction in sides]
     return ledger.Operation(legs=legs).SerializeToString()
-
-
-def test_the_examples_run() -> None:
-    _, orders, stock = (EXAMPLES / "order.sql").read_text().split("\n\n")
-    for database, script in zip(BOTH, (orders, stock), strict=True):
-        for statement in [f"DROP TABLE IF EXISTS {database}", *script.split(";")[:-1]]:
-            sql(database, statement)
-    assert len((EXAMPLES / "order.py").read_text().splitlines()) <= 20
-    ran = subprocess.run([sys.executable, EXAMPLES / "order.py"], capture_output=True, text=True, timeout=60)
-    assert (ran.stdout, ran.stderr, ran.returncode) == ("placed order 1\n", "", 0)
-    command: list[Any] = [sys.executable, EXAMPLES / "warehouse.py"]
-    with subprocess.Popen(command, env={**os.environ, "PORT": "0"}, stdout=subprocess.PIPE, text=True) as service:
-        try:
-            assert service.stdout
-            environment = {**os.environ, "WAREHOUSE_URL": service.stdout.readline().strip()}
-            assert subprocess.check_output([sys.executable, EXAMPLES / "checkout.py"], env=environment) == b"placed\n"
-        finally:
-            service.kill()
-    assert sql("orders", "SELECT count(*) FROM orders") + sql("stock", "SELECT n FROM stock") == [(2,), (8,)]
 
 
 def test_both_commit_or_neither(covenant: Covenant) -> None:

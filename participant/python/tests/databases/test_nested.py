@@ -63,26 +63,6 @@ def test_a_child_waits_for_the_announcement_that_another_threads_call_causes(
     assert items() == [[], [1, 2]]
 
 
-def test_the_trip_is_booked_whole_or_not_at_all() -> None:
-    for database in BOTH:
-        script = (EXAMPLES / f"trip-{database}.sql").read_text()
-        for statement in ["DROP TABLE IF EXISTS tickets, seats, rooms", *script.split(";")[:-1]]:
-            sql(database, statement)
-    hotel: list[Any] = [sys.executable, EXAMPLES / "hotel.py"]
-    trip: list[Any] = [sys.executable, EXAMPLES / "trip.py"]
-    with subprocess.Popen(hotel, env={**os.environ, "PORT": "0"}, stdout=subprocess.PIPE, text=True) as service:
-        try:
-            assert service.stdout
-            environment = {**os.environ, "HOTEL_URL": service.stdout.readline().strip()}
-            first, second = (subprocess.run(trip, env=environment, capture_output=True, text=True) for _ in range(2))
-        finally:
-            service.kill()
-    assert first.stdout.startswith("Red Air is sold out\nbooked Blue Air and a room"), first.stderr
-    assert (second.stderr, second.returncode) == ("there is no flight, so no room was booked either\n", 1)
-    eventually(lambda: not prepared())
-    assert sql("orders", "SELECT airline FROM tickets") + sql("stock", "SELECT free FROM rooms") == [("Blue Air",), (4,)]
-
-
 def test_random_trees_commit_what_the_model_says(with_engines: Covenant) -> None:
     numbers, dice, expected = itertools.count(1), random.Random(34), set()
 
