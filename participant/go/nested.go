@@ -20,7 +20,7 @@ const MaxDepth = 16
 // The error is the block's own or an [*Error]. Some failures, such as a deadlock or a broken connection, end the whole
 // transaction. Nested then returns that failure, and so does every later use of the transaction.
 func Nested(ctx context.Context, name string, block func(ctx context.Context) error) error {
-	parent, failure := scopeIn(ctx)
+	parent, failure := scopeOfWork(ctx, "Nested")
 	if failure != nil {
 		return failure
 	}

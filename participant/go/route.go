@@ -1,6 +1,7 @@
 package covenant
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"runtime/debug"
@@ -127,6 +128,15 @@ func scopeOfCall(ctx context.Context, allowOutside bool) (*scope, *Error) {
 		return nil, refusal
 	}
 	return nil, err
+}
+
+// scopeOfWork is the scope of work that exists only in a transaction. The block fails with it, in case the error is ignored.
+func scopeOfWork(ctx context.Context, what string) (*scope, *Error) {
+	s, err := scopeIn(ctx)
+	if err != nil {
+		return nil, cmp.Or(refuseEscape(ctx, "NO_TRANSACTION", what, "pass the block's context"), err)
+	}
+	return s, nil
 }
 
 // refuseEscape fails the block whose own goroutine begins work without its context, because that work would take effect by

@@ -263,7 +263,10 @@ func (s *statement) end(err error) {
 		t.mu.Lock()
 		b.lastError = err
 		t.mu.Unlock()
-		b.report(troubleIn(err))
+		// A read-only Tx that refuses a write says nothing about the server.
+		if code := troubleIn(err); !s.isReadOnly || code != "25006" {
+			b.report(code)
+		}
 	}
 	// lib/pq has the server cancel a statement whose context ends, and gives up the connection all the same.
 	if err != nil && (!b.session.isServerError(err) || isCancelled(err) && s.ctx.Err() != nil) {

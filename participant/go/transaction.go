@@ -190,7 +190,7 @@ func (t *transaction) partialEffect() *Error {
 
 // add changes the work of the scope in ctx.
 func add(ctx context.Context, change func(*scope) error) error {
-	s, err := scopeIn(ctx)
+	s, err := scopeOfWork(ctx, "an operation or an event")
 	if err == nil {
 		err = s.becomeGlobal()
 	}

@@ -25,8 +25,8 @@ const (
 type Transport struct {
 	// Base defaults to [http.DefaultTransport].
 	Base http.RoundTripper
-	// AllowOutside sends a request without a transaction untouched, so that it takes effect by itself.
-	// Otherwise such a request fails with [ErrMisuse], because its context was probably forgotten, unless that came from [Outside].
+	// A request without a transaction fails with [ErrMisuse], because its context was probably forgotten, unless that came from
+	// [Outside]. AllowOutside sends it untouched, so that it takes effect by itself, except in a block's own goroutine.
 	AllowOutside bool
 }
 

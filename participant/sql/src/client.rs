@@ -11,6 +11,7 @@ use http_body::{Body, Frame, SizeHint};
 use tower::{BoxError, Layer, Service};
 
 use crate::headers::{begins_well, is_grpc, is_grpc_ok, single};
+use crate::reach::refuse_inside;
 use crate::{CONTEXT_HEADER, Call, Error, RECEIPT_HEADER, Transaction};
 
 impl Transaction {
@@ -30,7 +31,8 @@ impl Transaction {
 }
 
 /// The middleware for a client that many transactions share. A request with a [`Transaction`] in its extensions is a call in
-/// that transaction, as with [`Transaction::caller`]. Any other request passes untouched.
+/// that transaction, as with [`Transaction::caller`]. Any other request passes untouched, but inside a block only with
+/// [`outside`](crate::outside).
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClientLayer;
 
@@ -80,6 +82,8 @@ where
                 let begun = transaction.call().await?.named(&target);
                 let context = HeaderValue::try_from(call.insert(begun).context())?;
                 request.headers_mut().insert(CONTEXT_HEADER, context);
+            } else {
+                refuse_inside("NO_TRANSACTION", "a call without a transaction in its extensions")?;
             }
             let mut response = inner.call(request).await.map_err(Into::into)?;
             if let Some(call) = &mut call {

@@ -46,6 +46,7 @@ mod headers;
 mod mysql;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod reach;
 mod run;
 mod server;
 mod session;
@@ -70,6 +71,7 @@ pub use headers::{CONTEXT_HEADER, RECEIPT_HEADER};
 pub use mysql::MySql;
 #[cfg(feature = "postgres")]
 pub use postgres::{Postgres, Sql};
+pub use reach::outside;
 pub use run::{MAX_DEADLOCK_REPEATS, MAX_KEY_BYTES};
 pub use server::{ServerLayer, ServerService};
 pub use settings::{

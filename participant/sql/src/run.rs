@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use covenant_rules::Backoff;
 
+use crate::reach::{inside, refuse_inside};
 use crate::transaction::Ender;
 use crate::wire::wall_clock;
 use crate::{Committed, Covenant, Error, Transaction};
@@ -79,7 +80,8 @@ impl Covenant {
     ///
     /// # Errors
     /// The block's error, or as [`Covenant::begin_with_key`] and [`Transaction::commit`]. A victim that is not repeated gets
-    /// [`Error::Deadlock`], and a partial effect gives [`Error::NotAtomic`], whatever the block made of the failure.
+    /// [`Error::Deadlock`], and a partial effect gives [`Error::NotAtomic`], whatever the block made of the failure. Inside
+    /// another block, it is [`Error::Misuse`] without [`outside`](crate::outside).
     pub async fn run<T, E, F>(
         &self,
         key: &str,
@@ -116,6 +118,7 @@ impl Covenant {
         F: Future<Output = Result<T, E>>,
         E: From<Error>,
     {
+        refuse_inside("NESTED", "`run`")?;
         let (first_run, mut doubt) = (wall_clock(), None::<Doubt<T>>);
         let mut repeats = Repeats {
             runs: self.settings.runs,
@@ -146,7 +149,7 @@ impl Covenant {
             // This run has the key, so every earlier one was rolled back, or the key's database has lost it.
             doubt = None;
             let _guard = tx.roll_back_on_drop();
-            let value = match block(tx.clone()).await {
+            let value = match inside(&tx, block(tx.clone())).await {
                 Ok(value) => value,
                 Err(error) => match tx.abort_with_reason().await {
                     Some(reason) if repeats.allow_if_worthwhile(&reason).await => continue,

@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use crate::headers::{begins_well, is_grpc, single};
+use crate::reach::inside;
 use crate::{CONTEXT_HEADER, Covenant, Error, RECEIPT_HEADER};
 
 impl Covenant {
@@ -85,7 +86,7 @@ where
                 Err(error) => return Ok(refusal(is_grpc, status(&error), &error)),
             };
             request.extensions_mut().insert(joined.transaction().clone());
-            let mut response = match inner.call(request).await {
+            let mut response = match inside(joined.transaction(), inner.call(request)).await {
                 // Replacing that receipt would drop its work without the caller knowing.
                 Ok(response) if begins_well(&response) && response.headers().contains_key(RECEIPT_HEADER) => {
                     joined.fail().await;

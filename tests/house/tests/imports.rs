@@ -201,9 +201,7 @@ fn no_folder_imports_a_higher_one() -> Result<()> {
 fn crates_import_only_whom_they_may() -> Result<()> {
     let (folders, mut graph) = crates()?;
     // Examples are bounded by their folder, and tests may import anything.
-    let is_free = |name: &str| {
-        folders[name] == "examples" || ["tests", "soak", "programs"].contains(&name)
-    };
+    let is_free = |name: &str| folders[name] == "examples" || ["tests", "soak", "programs"].contains(&name);
     graph.retain(|name, _| !is_free(name));
     fits(graph, CRATES);
     Ok(())

@@ -42,7 +42,9 @@ async fn a_log_in_postgres_opens_whole_and_takes_the_next_order() -> Result<()> 
     // A log from a dump may be a clone, so an operator must accept it.
     eventually(async || contains(&coordinator.launch().cluster().await?.problem, &["LOG_MOVED"])).await?;
     let said = coordinator.exits(4, "status").await?.stderr;
-    let accept = said.split('`').find_map(|part| part.strip_prefix("covenant log accept"));
+    let accept = said
+        .split('`')
+        .find_map(|part| part.strip_prefix("covenant log accept"));
     let flags = accept.with_context(|| said.clone())?;
     covenant(format!("log accept --yes {flags}")).exits(0).await?;
     etcd::owner(&[coordinator.launch()]).await?;
@@ -53,7 +55,9 @@ async fn a_log_in_postgres_opens_whole_and_takes_the_next_order() -> Result<()> 
         let shown = coordinator.exits(0, &format!("tx show --key {key}")).await?;
         shown.prints(&["COMMITTED"])?;
     }
-    order(&coordinator, &databases, "third", 0).await?.prints(&["placed order 3"])?;
+    order(&coordinator, &databases, "third", 0)
+        .await?
+        .prints(&["placed order 3"])?;
     let events = coordinator.exits(0, "event tail --from oldest").await?.stdout;
     assert_eq!(events.matches("OrderPlaced").count(), 3, "{events}");
     coordinator.exits(0, "audit verify").await.map(drop)

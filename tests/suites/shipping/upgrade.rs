@@ -51,10 +51,18 @@ fn running(command: &OsStr, verb: &str, launch: Launch) -> Launch {
 
 #[tokio::test]
 async fn a_coordinator_and_its_ledgers_are_upgraded_under_load_and_the_books_agree() -> Result<()> {
-    let verb = |who| if who == Who::Coordinator { "serve" } else { "ledger" };
+    let verb = |who| {
+        if who == Who::Coordinator {
+            "serve"
+        } else {
+            "ledger"
+        }
+    };
     let (old, mut plan) = (old_command()?, Plan::new()?);
     for who in Who::ALL {
-        plan = plan.with(who, |launch| running(&old, verb(who), launch.checkpoint_after(100)));
+        plan = plan.with(who, |launch| {
+            running(&old, verb(who), launch.checkpoint_after(100))
+        });
     }
     let mut cluster = plan.start().await?;
     let load = Load::start(&cluster, 8, WAIT_LIMIT, Duration::from_millis(5));
@@ -63,7 +71,9 @@ async fn a_coordinator_and_its_ledgers_are_upgraded_under_load_and_the_books_agr
         let server = cluster.server(who);
         // A kill leaves the new version work in doubt.
         server.kill()?;
-        *server = running(binary()?.as_os_str(), verb(who), server.launch().plain()).start().await?;
+        *server = running(binary()?.as_os_str(), verb(who), server.launch().plain())
+            .start()
+            .await?;
     }
     load.reach(cluster.bob().await? as usize + 60).await?;
     cluster.check(&load.end().await).await?;
@@ -81,9 +91,18 @@ fn on_site(application: Cmd, endpoints: &str, [orders, stock]: [&Database; 2]) -
         .env("COVENANT_ENDPOINT", endpoints)
         .env("ORDERS_URL", orders.url())
         .env("STOCK_URL", stock.url())
-        .env("STOCK_DSN", format!("{USER}:{PASSWORD}@tcp({})/stock", stock.address))
-        .env("ORDERS_JDBC_URL", format!("jdbc:postgresql://{}/orders?{login}", orders.address))
-        .env("STOCK_JDBC_URL", format!("jdbc:mariadb://{}/stock?{login}", stock.address))
+        .env(
+            "STOCK_DSN",
+            format!("{USER}:{PASSWORD}@tcp({})/stock", stock.address),
+        )
+        .env(
+            "ORDERS_JDBC_URL",
+            format!("jdbc:postgresql://{}/orders?{login}", orders.address),
+        )
+        .env(
+            "STOCK_JDBC_URL",
+            format!("jdbc:mariadb://{}/stock?{login}", stock.address),
+        )
 }
 
 /// Waits for more orders of the shop, and lets each example place one. Returns how many those are.
@@ -96,11 +115,18 @@ async fn orders_go_on(endpoints: &str, databases: [&Database; 2]) -> Result<i64>
     })
     .await?;
     let mut placed = 0;
-    for example in var_os("OLD_ORDERS").map(std::fs::read_dir).transpose()?.into_iter().flatten() {
+    for example in var_os("OLD_ORDERS")
+        .map(std::fs::read_dir)
+        .transpose()?
+        .into_iter()
+        .flatten()
+    {
         let example = on_site(Cmd::new(example?.path()), endpoints, databases);
         example.exits(0).await?.prints(&["placed order"])?;
         // The examples share a key.
-        databases[0].run("DELETE FROM covenant_agent.key WHERE key LIKE 'order-%'").await?;
+        databases[0]
+            .run("DELETE FROM covenant_agent.key WHERE key LIKE 'order-%'")
+            .await?;
         placed += 1;
     }
     Ok(placed)
@@ -110,8 +136,12 @@ async fn orders_go_on(endpoints: &str, databases: [&Database; 2]) -> Result<i64>
 async fn a_cluster_is_upgraded_while_applications_keep_their_libraries() -> Result<()> {
     let ((orders, stock), directory) = (Setup::default().servers().await?, scratch()?);
     let (databases, log) = ([&orders, &stock], orders.another("log").await?);
-    orders.run("CREATE TABLE orders (id bigserial, item text)").await?;
-    stock.run(&format!("CREATE TABLE stock SELECT 'pen' item, {PENS} n")).await?;
+    orders
+        .run("CREATE TABLE orders (id bigserial, item text)")
+        .await?;
+    stock
+        .run(&format!("CREATE TABLE stock SELECT 'pen' item, {PENS} n"))
+        .await?;
     let c1 = Launch::coordinator(&directory.path().join("c1"))?
         .argument("--init")
         .argument(format!("--log={}", log.url()))
@@ -135,7 +165,9 @@ async fn a_cluster_is_upgraded_while_applications_keep_their_libraries() -> Resu
         members[member].stop().await?;
         let launch = running(binary()?.as_os_str(), "serve", members[member].launch().plain());
         members[member] = launch.start().await?;
-        examples += orders_go_on(&endpoints, databases).await.with_context(|| shop.tail())?;
+        examples += orders_go_on(&endpoints, databases)
+            .await
+            .with_context(|| shop.tail())?;
     }
     std::fs::write(directory.path().join("stop"), "")?;
     let placed = examples + shop.first_line(WAIT_LIMIT).await?.trim().parse::<i64>()?;

@@ -78,7 +78,10 @@ def test_the_settings_of_the_guide_for_django_commit() -> None:
 def test_the_set_up_of_the_guide_for_sqlalchemy_commits() -> None:
     with engines_of() as engines:
         guide = run_first_block("databases-sqlalchemy.md", orders_engine=engines["orders"], stock_engine=engines["stock"])
-        with guide["covenant"].transaction(key="k"), Session(binds={InOrders: engines["orders"], InStock: engines["stock"]}) as session:
+        with (
+            guide["covenant"].transaction(key="k"),
+            Session(binds={InOrders: engines["orders"], InStock: engines["stock"]}) as session,
+        ):
             place(session, 1)
             session.commit()
     assert items() == [[1], [1]]

@@ -86,19 +86,20 @@ def test_a_later_dependency_loses_no_write_and_can_veto(app, cure):
 
 
 @pytest.mark.parametrize("way", ["task", "stream"])
-@pytest.mark.parametrize("has_third", [False, True])
-def test_a_later_dependency_without_work_is_refused_before_any_commit(app, way, has_third):
+@pytest.mark.parametrize("in_third", [None, "session", "connection"])
+def test_a_later_dependency_without_work_is_refused_before_any_commit(app, way, in_third):
     api, seen, committing = FastAPI(), [], dependencies_of(app)["with_commit"]
 
     def lock():
         yield
 
     def third():
-        with Session(app.engines["orders"]) as session:
-            if has_third:
-                session.add(Order(id=2))
-            yield session
-            session.commit()
+        engine = app.engines["orders"]
+        with engine.connect() if in_third == "connection" else Session(engine) as one:
+            if in_third:
+                one.execute(INSERT, {"id": 2})
+            yield one
+            one.commit()
 
     @api.post("/")
     def order(tasks: BackgroundTasks, session=Depends(committing), _=Depends(lock), __=Depends(third)):
@@ -108,6 +109,29 @@ def test_a_later_dependency_without_work_is_refused_before_any_commit(app, way, 
     with pytest.raises(Misuse, match=r'DEPENDENCY_ORDER.*declare lock before.*scope="function"') as raised:
         TestClient(api).post("/")
     assert (raised.value.effect, seen, items()) == ("nothing", [], [[], []])
+
+
+def test_a_dependency_before_the_block_stays_open_also_after_a_session(app):
+    api, seen = FastAPI(), []
+
+    def plain():
+        with app.sessions() as session:
+            yield session
+
+    def lock():
+        yield
+        seen.append("released")
+
+    def block():
+        with app.covenant.transaction():
+            yield
+
+    @api.post("/")
+    def order(tasks: BackgroundTasks, session=Depends(plain), _=Depends(lock), __=Depends(block)):
+        place(session)
+        tasks.add_task(lambda: seen.append(items()))
+
+    assert (statuses(api, "/"), seen) == ([200], [[[1], [1]], "released"])
 
 
 def test_a_tasks_write_commits_although_an_earlier_dependency_had_to_end_too(app):

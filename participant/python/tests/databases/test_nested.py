@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import os
 import random
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -29,7 +26,6 @@ from covenant_sql.httpx import AsyncTransport
 
 from .shop import BOTH, COORDINATOR, ORDERS, STOCK, by_url, engine_url, engines, insert, items, mysql, prepared, sql
 from .test_bad_input import DRIVER_ERRORS, refused
-from .test_commits import EXAMPLES
 from .test_sessions import Item
 
 

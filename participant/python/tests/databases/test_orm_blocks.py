@@ -253,6 +253,14 @@ def test_another_isolation_level_is_used_or_refused(app: App) -> None:
         session.execute(text(level))
 
 
+def test_a_read_only_session_cannot_write_on_anothers_connection(app: App) -> None:
+    reading = app.engines["orders"].execution_options(postgresql_readonly=True)
+    with pytest.raises(Misuse, match="OTHER_OPTIONS"), app.covenant.transaction() as tx, Session(reading) as session:
+        tx.connection("orders").execute("SELECT 1")
+        session.execute(INSERT, {"id": 1})
+    assert items() == [[], []]
+
+
 @pytest.mark.parametrize("database", BOTH)
 def test_a_test_can_enclose_a_block_in_its_own_transaction(app: App, database: str) -> None:
     with testing.test_mode(), app.engines[database].connect() as connection, connection.begin() as enclosing:

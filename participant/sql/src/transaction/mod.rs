@@ -148,6 +148,11 @@ impl Transaction {
         Guard(self.shared().clone())
     }
 
+    /// Keeps the transaction from committing, and returns the error.
+    pub(crate) fn refuse(&self, error: Error) -> Result<(), Error> {
+        self.shared().change(|_| Err(error))
+    }
+
     pub(crate) async fn abort(&self) {
         ending::abort_and_wait(self.shared()).await;
     }

@@ -23,7 +23,20 @@ async fn a_child_may_be_dropped_at_any_time_and_a_misused_one_commits_nothing() 
     settles(&databases, (7, 5)).await?;
     a_child_does_not_undo_what_may_be_a_deadlock(&databases).await?;
     a_hidden_commit_is_a_partial_effect(&databases).await?;
-    settles(&databases, (14, 5)).await
+    settles(&databases, (14, 5)).await?;
+    a_run_inside_a_block_commits_only_on_purpose(&covenant).await?;
+    settles(&databases, (16, 7)).await
+}
+
+async fn a_run_inside_a_block_commits_only_on_purpose(covenant: &Covenant) -> Result<()> {
+    let outer = covenant.run_without_key(|tx| async move {
+        covenant_sql::outside(covenant.run_without_key(sell)).await?;
+        let other = covenant.clone();
+        tokio::spawn(async move { other.run_without_key(sell).await }).await??;
+        order(&tx).await?;
+        fails(covenant.run("inner", sell).await, &["NESTED", "outside"])
+    });
+    fails(outer.await, &["NESTED"])
 }
 
 /// The statement is dropped while the library asks the coordinator why it was cancelled.

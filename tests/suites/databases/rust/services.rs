@@ -205,6 +205,13 @@ async fn over_http(covenant: &Covenant, to: SocketAddr) -> Result<()> {
     assert_eq!(text(call("take", None).await?).await?, "422 no transaction");
     tx.commit().await?;
 
+    let forgetful = covenant.run_without_key(|_| async {
+        let on_purpose = covenant_sql::outside(call("take", None)).await?;
+        assert_eq!(text(on_purpose).await?, "422 no transaction");
+        fails(call("take", None).await, &["NO_TRANSACTION", "outside"])
+    });
+    fails(forgetful.await, &["NO_TRANSACTION"])?;
+
     let tx = covenant.begin();
     post(&tx, to, "take", Harm::None).await?;
     tx.rollback().await?;

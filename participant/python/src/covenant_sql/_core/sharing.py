@@ -126,7 +126,6 @@ class Sharing:
         """Holds the changes of the seat that left last, which the pool's next user would find without Covenant."""
         self.changed_names: dict[Effect, set[str]] = defaultdict(set)
         """The names of the settings that were changed on the branch's connection, by how long the change lasts."""
-        """The last local change of each setting, for the warning about one that a statement lacks."""
         self.is_shared = False
         """The branch has had a second seat."""
 

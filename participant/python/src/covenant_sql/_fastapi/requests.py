@@ -17,7 +17,10 @@ from ..errors import Misuse, marked
 REQUEST: ContextVar[Request | None] = ContextVar("covenant_request", default=None)
 MAX_WATCHED = 1024
 """The most sessions and connections that are watched for one request. Those of its dependencies come first."""
-_SESSIONS = ("orm.Session", "orm.scoped_session", "ext.asyncio.AsyncSession", "ext.asyncio.async_scoped_session")
+_HOLDING = (
+    *("orm.Session", "orm.scoped_session", "engine.Connection"),
+    *("ext.asyncio.AsyncSession", "ext.asyncio.async_scoped_session", "ext.asyncio.AsyncConnection"),
+)
 
 
 class Holder(ABC):
@@ -27,9 +30,9 @@ class Holder(ABC):
     def is_unfinished(self) -> bool:
         """Whether it has work that it has neither committed nor rolled back."""
 
-    def is_in(self, session: object) -> bool:
-        """Whether it belongs to a session that a dependency has yielded."""
-        return False
+    @abstractmethod
+    def is_in(self, yielded: object) -> bool:
+        """Whether it belongs to a session or a connection that a dependency has yielded."""
 
 
 class _Dependency(NamedTuple):
@@ -37,10 +40,12 @@ class _Dependency(NamedTuple):
     function: object
     value: object
     has_block: bool
+    is_in_block: bool
 
-    def sessions(self) -> list[object]:
+    def yielded(self) -> list[object]:
+        """The sessions and connections that it shows."""
         parts = (self.value, *getattr(self.value, "__dict__", {}).values())
-        return [one for one in parts if any(is_a(one, f"sqlalchemy.{kind}") for kind in _SESSIONS)]
+        return [one for one in parts if any(is_a(one, f"sqlalchemy.{kind}") for kind in _HOLDING)]
 
     def ends_too_early(self) -> Misuse:
         name = getattr(self.function, "__name__", type(self.function).__name__)
@@ -82,7 +87,7 @@ class Request:
         own, function, blocks = stack.push_async_exit(AsyncExitStack()), self.next, len(self.entries)
         value = await own.enter_async_context(manager)
         has_block = any(entry.is_open() for entry in self.entries[blocks:])
-        self._dependencies.append(_Dependency(own, function, value, has_block))
+        self._dependencies.append(_Dependency(own, function, value, has_block, self.is_in_block()))
         return value
 
     def is_in_block(self) -> bool:
@@ -96,10 +101,10 @@ class Request:
         return self.is_in_block() or bool(self._unfinished())
 
     def _shows_work(self, dependency: _Dependency) -> bool:
-        """Whether it has a block open, or has yielded a session with work. Another one may still commit at its end."""
+        """Whether it has a block open, or has yielded something with work. Another one may still commit at its end."""
         holders = self._unfinished()
         return dependency.has_block or any(
-            self.is_in_block() or any(holder.is_in(session) for holder in holders) for session in dependency.sessions()
+            dependency.is_in_block or any(holder.is_in(one) for holder in holders) for one in dependency.yielded()
         )
 
     async def before_response(self, kind: object, *_: object) -> None:
@@ -109,8 +114,9 @@ class Request:
                 self.is_ending, self.has_block = True, self.is_in_block()
                 if not self.is_complete:
                     self._check_order()
+                work = self._unfinished()
                 while self._dependencies and self.is_unfinished():
-                    await self._end_last()
+                    await self._end_last(work)
         finally:
             self.is_ending, self.watched = False, set()
 
@@ -121,13 +127,13 @@ class Request:
             if at + 1 < following:
                 raise self._dependencies[at + 1].ends_too_early()
 
-    async def _end_last(self) -> None:
+    async def _end_last(self, work: set[Holder]) -> None:
         """If it held no work and something follows, the refusal reaches the earlier dependencies, which roll back."""
         last, unfinished, commits = self._dependencies[-1], self._unfinished(), len(self.commits)
         may_end = self.is_complete or self._shows_work(last)
         await self._end_early(self._dependencies.pop())
         if not (may_end or len(self.commits) > commits or unfinished - self._unfinished()) and self.is_unfinished():
-            raise marked(last.ends_too_early(), "DEPENDENCY_ORDER", "partial" if commits else "nothing")
+            raise marked(last.ends_too_early(), "DEPENDENCY_ORDER", "partial" if commits or work - unfinished else "nothing")
 
     async def _end_early(self, dependency: _Dependency) -> None:
         """Its sessions commit again and close where it would have ended, so that no later write is lost."""

@@ -9,10 +9,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, cast
 from weakref import WeakSet
 
-from sqlalchemy.engine import Dialect, Engine
+from sqlalchemy.engine import Connection, Dialect, Engine
 
 from .._core.branch import Branch
 from .._core.current import enclosing, is_outside_on_purpose
@@ -74,6 +74,14 @@ class _Written(Holder):
 
     def is_unfinished(self) -> bool:
         return self.router.has_written()
+
+    def is_in(self, yielded: object) -> bool:
+        one = getattr(yielded, "sync_connection", yielded)
+        return (
+            isinstance(one, Connection)
+            and not (one.closed or one.invalidated)
+            and cast("object", one.connection) is self.router
+        )
 
 
 class _Savepoint(NamedTuple):
@@ -250,7 +258,7 @@ class Router(Checkout):
         finally:
             self._is_lent = bool(lease) and any(one.lease is lease for one in list(core.branches.values()))
         assert isinstance(branch.lease, PoolLease)
-        if "isolation_level" in self._options and self.level() not in ("AUTOCOMMIT", branch.lease.lender.level()):
+        if self.asks_more_than(branch.lease.lender):
             raise core.state.fail(self._options_too_late())
         if self._is_enclosing and not self._is_lent:
             raise core.state.fail(began_earlier(f"the test's connection to {name}"))

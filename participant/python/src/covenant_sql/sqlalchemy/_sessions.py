@@ -109,9 +109,9 @@ class Part(Holder):
         session = self._session()
         return bool(session and not self.joined and (self._has_extras() or is_unfinished(session)))
 
-    def is_in(self, session: object) -> bool:
+    def is_in(self, yielded: object) -> bool:
         """Whether a session or an `AsyncSession` is this one, or a registry may hold it."""
-        return hasattr(session, "registry") or getattr(session, "sync_session", session) is self._session()
+        return hasattr(yielded, "registry") or getattr(yielded, "sync_session", yielded) is self._session()
 
     def commits_together(self, dialect: Dialect) -> bool:
         """Whether its work with that engine may have to commit together with something else."""

@@ -77,9 +77,6 @@ final class PoolHooks {
   /** Null if none of the application's code runs for a connection. */
   private volatile SetUp hook;
 
-  /** The DataSource has once timed out, so it runs again only if it is known to set something. */
-  private volatile boolean isGivenUp;
-
   PoolHooks(CovenantDataSource source) {
     this.source = source;
   }
@@ -143,7 +140,7 @@ final class PoolHooks {
     boolean isMysql = handle.settings().isMysql();
     List<Sent> first = sentOn(branch.connection());
     List<Sent> own =
-        first == null || (isGivenUp && first.isEmpty()) ? null : runDry(branch.connection());
+        first == null ? null : runDry(branch.connection());
     if (own == null) {
       askPool(handle, Set.of(), false);
       return;
@@ -227,21 +224,20 @@ final class PoolHooks {
       alarm.complete(null);
       if (hasRung.join()) {
         Thread.interrupted();
-        isGivenUp = true;
       }
     }
   }
 
   private void askPool(Handle handle, Set<String> names, boolean isSure) throws SQLException {
     Branch branch = handle.tie.branch();
-    Map<String, String> values = hook.hasRoom() && (isSure || !isGivenUp) ? ofAnother(names) : null;
+    Map<String, String> values = hook.hasRoom() ? ofAnother(names) : null;
     // What a function has set on the session would be taken for the DataSource's choice.
     if (values != null && (isSure || branch.sharing.caller == null || !all.hasSetters)) {
       handle.seat.origin = new Origin(values, names, isSure);
       return;
     }
     String why =
-        "no further connection can show what the DataSource would set. Enlarge its pool, or choose"
+        "no further connection can show what the DataSource would set. Give it a HikariCP pool with room, or choose"
             + " tenants in a DelegatingDataSource. If it chooses none, set"
             + " covenant.connection-settings=shared";
     throw branch.state.fail(Settings.refusal(source.name(), new SQLException(why))).forJdbc();

@@ -163,8 +163,8 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
       return bean;
     }
     seen.add(pool);
-    if (wiring.outside().contains(name)) {
-      // A transaction may use it before the checks at the end of the start.
+    if (wiring.outside().contains(name) || ScopedProxyUtils.isScopedTarget(name)) {
+      // A transaction may use it before the checks at the end of the start, and a refresh makes it anew.
       RawPools.allow(pool);
     }
     String database = databaseByBean.get(name);
@@ -247,6 +247,7 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
       DataSource pool = byName.get(named);
       if (database == null) {
         outside.addAll(Routes.poolsOf(pool));
+        Routes.poolsOf(pool).forEach(RawPools::allow);
       } else if (Routes.isOurs(pool) || seen.contains(pool)) {
         throw new IllegalStateException(
             "covenant.beans.%s is '%s', which is a bean or is named already; name a pool once, by its own bean if it has one"

@@ -1,5 +1,6 @@
 package covenant.spring;
 
+import java.util.Set;
 import com.zaxxer.hikari.HikariDataSource;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -47,7 +48,7 @@ final class Pools implements AutoCloseable {
     if (first == null
         && !byName.isEmpty()
         && !Wiring.namesOwnPools(environment)
-        && Wiring.of(environment).outside().isEmpty()
+        && Set.of("jms", "kafka", "rabbit").containsAll(Wiring.of(environment).outside())
         && binder.bind(FIRST_POOL, Bindable.mapOf(String.class, String.class)).isBound()) {
       throw new IllegalStateException(FIRST_POOL + " applies to no pool; remove it, or set covenant.primary");
     }

@@ -48,21 +48,16 @@ final class StartUpChecks implements SmartInitializingSingleton {
     }
     OwnPools named = context.getBean(OwnPools.class);
     dataSources.forEach((name, bean) -> {
+      if (wiring.outside().contains(name) || ScopedProxyUtils.isScopedTarget(name)) {
+        RawPools.allow(bean);
+        return;
+      }
       // The beans behind a router or a proxy get a check of their own.
-      boolean isAllowed =
-          wiring.outside().contains(name)
-              || ScopedProxyUtils.isScopedTarget(name)
-              || ours.stream().anyMatch(source -> bean == source.pool())
-              || leadsOnlyTo(
-                  bean,
-                  pool ->
-                      Routes.isOurs(pool)
-                          || named.isOutside(pool)
-                          || (pool != bean && dataSources.containsValue(pool)));
-      if (!isAllowed) {
+      Predicate<DataSource> isKnown =
+          pool -> Routes.isOurs(pool) || named.isOutside(pool) || (pool != bean && dataSources.containsValue(pool));
+      if (ours.stream().noneMatch(source -> bean == source.pool()) && !leadsOnlyTo(bean, isKnown)) {
         throw refusal(name, bean);
       }
-      RawPools.allow(bean);
     });
     covenant.connectInBackground();
   }

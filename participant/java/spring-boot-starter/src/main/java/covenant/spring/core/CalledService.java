@@ -1,15 +1,15 @@
 package covenant.spring.core;
 
+import java.util.stream.Stream;
 import covenant.jta.CovenantTransaction;
 import jakarta.transaction.Synchronization;
 import java.util.List;
 import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.transaction.event.TransactionPhase;
 import org.springframework.transaction.event.TransactionalApplicationListener;
-import org.springframework.transaction.support.ResourceHolderSynchronization;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
-import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
 
 /**
  * Refuses work that waits for the outcome in a called service, which never learns it. It is the
@@ -34,7 +34,7 @@ record CalledService(CovenantTransaction transaction) implements Synchronization
         String name = listener == null ? callback.getClass().getName() : listener.toString();
         String why =
             "a called service never learns whether its caller commits, so %s would never run; use"
-                + " covenant.transaction().emit() in its place";
+                + " covenant.transaction().emit() in its place, or AFTER_COMPLETION to clean up";
         transaction.refuse("NO_CALLBACK", why.formatted(name));
       }
     }
@@ -48,8 +48,8 @@ record CalledService(CovenantTransaction transaction) implements Synchronization
       return phase == TransactionPhase.AFTER_COMMIT || phase == TransactionPhase.AFTER_ROLLBACK;
     }
     return switch (callback.getClass().getSimpleName()) {
-      // These hold the messages that a broker's own transaction sends after the commit.
-      case "KafkaResourceSynchronization", "RabbitResourceSynchronization" -> true;
+      // These hold what another server's own transaction sends after the commit.
+      case "KafkaResourceSynchronization", "RabbitResourceSynchronization", "RedisTransactionSynchronizer" -> true;
       case "JmsResourceSynchronization" -> {
         var fields = new DirectFieldAccessor(callback);
         yield (Boolean) fields.getPropertyValue("transacted")
@@ -57,11 +57,15 @@ record CalledService(CovenantTransaction transaction) implements Synchronization
       }
       // The callback of Hibernate's sessions overrides the method, and does nothing in it.
       case "SpringSessionSynchronization" -> false;
-      default -> {
-        Class<?> owner = ClassUtils.getMethod(callback.getClass(), "afterCommit").getDeclaringClass();
-        yield owner != TransactionSynchronization.class && owner != ResourceHolderSynchronization.class;
-      }
+      default -> overrides(callback, "afterCommit") || overrides(callback, "processResourceAfterCommit");
     };
+  }
+
+  /** The methods of Spring's base classes do no work of their own. */
+  private static boolean overrides(TransactionSynchronization callback, String name) {
+    String base = TransactionSynchronization.class.getPackageName();
+    return Stream.of(ReflectionUtils.getAllDeclaredMethods(callback.getClass()))
+        .anyMatch(one -> one.getName().equals(name) && !one.getDeclaringClass().getPackageName().equals(base));
   }
 
   /** Null unless Spring has added the callback for a transactional event listener. */
