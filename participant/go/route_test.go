@@ -137,6 +137,18 @@ func TestARunWithAForgottenContextFailsTheBlock(t *testing.T) {
 	})
 }
 
+func TestAnEventOrAChildWithAForgottenContextFailsTheBlock(t *testing.T) {
+	s := newShop(t)
+	for _, work := range []func() error{
+		func() error { return Emit(forgotten, "Placed", nil) },
+		func() error { return Nested(forgotten, "", s.inserting(2)) },
+	} {
+		s.refused(ErrMisuse, "NO_TRANSACTION", func(ctx context.Context) error {
+			return careless(s.insert(ctx, 1, both...), work())
+		})
+	}
+}
+
 func TestARunCommitsSeparatelyOnRequestAndInAnotherGoroutine(t *testing.T) {
 	var logged strings.Builder
 	s := newShop(t, func(config *Config) { config.Logger = slog.New(slog.NewTextHandler(&logged, nil)) })

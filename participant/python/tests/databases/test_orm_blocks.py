@@ -253,6 +253,18 @@ def test_another_isolation_level_is_used_or_refused(app: App) -> None:
         session.execute(text(level))
 
 
+@pytest.mark.parametrize("is_explicit", [False, True])
+def test_a_called_service_refuses_a_listener_for_the_commit(app: App, is_explicit: bool) -> None:
+    with app.covenant.transaction() as tx:
+        call = tx.call()
+        with pytest.raises(Misuse, match="NO_OUTCOME.*emit"), app.covenant.join(call.context) as service:
+            session = service.session("orders") if is_explicit else app.sessions()
+            listen(session)
+            session.add(Order(id=1))
+            session.commit()
+    assert items() == [[], []]
+
+
 def test_a_read_only_session_cannot_write_on_anothers_connection(app: App) -> None:
     reading = app.engines["orders"].execution_options(postgresql_readonly=True)
     with pytest.raises(Misuse, match="OTHER_OPTIONS"), app.covenant.transaction() as tx, Session(reading) as session:

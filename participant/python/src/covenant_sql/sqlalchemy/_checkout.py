@@ -60,10 +60,10 @@ class Checkout:
             self._is_configuring = False
 
     def _options_too_late(self) -> Misuse:
-        why = f"the transaction has begun in {self._given.name} with other options, such as its isolation level or read-only mode"
+        why = f"the transaction has begun in {self._given.name} with another isolation level, access mode or other option"
         return Misuse("OTHER_OPTIONS", f"{why}; set them on the engine, or before the transaction's first statement there")
 
-    def asks_more_than(self, lender: Checkout) -> bool:
+    def asks_more_than(self, lender: "Checkout") -> bool:
         """Whether its options would not hold on the connection of another."""
         has_other_level = "isolation_level" in self._options and self.level() not in ("AUTOCOMMIT", lender.level())
         return has_other_level or bool(self._options.get(_READ_ONLY) and not lender._options.get(_READ_ONLY))

@@ -139,8 +139,7 @@ final class PoolHooks {
     Branch branch = handle.tie.branch();
     boolean isMysql = handle.settings().isMysql();
     List<Sent> first = sentOn(branch.connection());
-    List<Sent> own =
-        first == null ? null : runDry(branch.connection());
+    List<Sent> own = first == null ? null : runDry(branch.connection());
     if (own == null) {
       askPool(handle, Set.of(), false);
       return;

@@ -1,6 +1,5 @@
 package covenant.spring;
 
-import jakarta.servlet.Filter;
 import com.zaxxer.hikari.HikariDataSource;
 import covenant.client.CovenantClient;
 import covenant.jta.Covenant;
@@ -12,6 +11,7 @@ import covenant.spring.core.PoolOrigin;
 import io.micrometer.core.instrument.FunctionCounter;
 import io.micrometer.core.instrument.binder.MeterBinder;
 import jakarta.servlet.DispatcherType;
+import jakarta.servlet.Filter;
 import java.util.concurrent.atomic.LongAdder;
 import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.beans.factory.ObjectProvider;
@@ -152,13 +152,16 @@ public final class CovenantAutoConfiguration {
     private static final int ORDER = -50;
 
     @Bean
-    FilterRegistrationBean<Filter> covenantFilter(Covenant covenant, CovenantProperties properties) {
+    FilterRegistrationBean<Filter> covenantFilter(
+        Covenant covenant, CovenantProperties properties) {
       String why =
           "this service does not join its callers' transactions; if only your own services can"
               + " send it the header covenant-context, set covenant.join-callers=true";
       var registration =
           new FilterRegistrationBean<>(
-              properties.joinCallers() ? new CovenantFilter(covenant) : CovenantFilter.refusing(why));
+              properties.joinCallers()
+                  ? new CovenantFilter(covenant)
+                  : CovenantFilter.refusing(why));
       registration.setDispatcherTypes(DispatcherType.REQUEST);
       registration.setOrder(ORDER);
       return registration;

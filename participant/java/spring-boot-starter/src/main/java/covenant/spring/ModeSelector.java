@@ -2,7 +2,6 @@ package covenant.spring;
 
 import covenant.spring.jta.JtaMode;
 import covenant.spring.local.LocalMode;
-import org.apache.commons.logging.LogFactory;
 import org.springframework.context.annotation.ImportSelector;
 import org.springframework.core.env.Environment;
 import org.springframework.core.type.AnnotationMetadata;

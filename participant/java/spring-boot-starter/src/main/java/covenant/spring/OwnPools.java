@@ -1,11 +1,11 @@
 package covenant.spring;
 
-import covenant.spring.core.RawPools;
 import covenant.jta.Covenant;
 import covenant.jta.CovenantDataSource;
 import covenant.jta.CovenantTransactionManager;
 import covenant.spring.core.DynamicRouter;
 import covenant.spring.core.Proxies;
+import covenant.spring.core.RawPools;
 import covenant.spring.core.Router;
 import covenant.spring.core.Routes;
 import java.util.Arrays;
@@ -17,7 +17,6 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
-import org.apache.commons.logging.LogFactory;
 import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.factory.config.BeanPostProcessor;
@@ -164,7 +163,8 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
     }
     seen.add(pool);
     if (wiring.outside().contains(name) || ScopedProxyUtils.isScopedTarget(name)) {
-      // A transaction may use it before the checks at the end of the start, and a refresh makes it anew.
+      // A transaction may use it before the checks at the end of the start, and a refresh makes it
+      // anew.
       RawPools.allow(pool);
     }
     String database = databaseByBean.get(name);
@@ -193,7 +193,8 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
           : bean;
     }
     if (Routes.poolsOf(pool).size() > 1 || Routes.routerIn(pool) instanceof DynamicRouter) {
-      throw new IllegalStateException(IS_ROUTER.formatted(name, database, Routes.routerIn(pool).cure(name)));
+      throw new IllegalStateException(
+          IS_ROUTER.formatted(name, database, Routes.routerIn(pool).cure(name)));
     }
     return wrap(database, pool);
   }

@@ -1,11 +1,10 @@
 package covenant.spring;
 
-import java.util.Set;
 import com.zaxxer.hikari.HikariDataSource;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
-import org.apache.commons.logging.LogFactory;
+import java.util.Set;
 import org.springframework.boot.context.properties.bind.BindException;
 import org.springframework.boot.context.properties.bind.BindHandler;
 import org.springframework.boot.context.properties.bind.Bindable;
@@ -50,7 +49,8 @@ final class Pools implements AutoCloseable {
         && !Wiring.namesOwnPools(environment)
         && Set.of("jms", "kafka", "rabbit").containsAll(Wiring.of(environment).outside())
         && binder.bind(FIRST_POOL, Bindable.mapOf(String.class, String.class)).isBound()) {
-      throw new IllegalStateException(FIRST_POOL + " applies to no pool; remove it, or set covenant.primary");
+      throw new IllegalStateException(
+          FIRST_POOL + " applies to no pool; remove it, or set covenant.primary");
     }
   }
 

@@ -8,7 +8,6 @@ import java.util.Collection;
 import java.util.List;
 import java.util.function.Predicate;
 import javax.sql.DataSource;
-import org.apache.commons.logging.LogFactory;
 import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.context.ApplicationContext;
@@ -54,7 +53,10 @@ final class StartUpChecks implements SmartInitializingSingleton {
       }
       // The beans behind a router or a proxy get a check of their own.
       Predicate<DataSource> isKnown =
-          pool -> Routes.isOurs(pool) || named.isOutside(pool) || (pool != bean && dataSources.containsValue(pool));
+          pool ->
+              Routes.isOurs(pool)
+                  || named.isOutside(pool)
+                  || (pool != bean && dataSources.containsValue(pool));
       if (ours.stream().noneMatch(source -> bean == source.pool()) && !leadsOnlyTo(bean, isKnown)) {
         throw refusal(name, bean);
       }

@@ -1,21 +1,21 @@
 package covenant.spring;
 
+import covenant.jta.ConnectionSettings;
 import java.util.HashSet;
+import java.util.Map;
+import java.util.Set;
 import java.util.TreeSet;
+import org.springframework.boot.context.properties.ConfigurationProperties;
 import org.springframework.boot.context.properties.bind.BindContext;
 import org.springframework.boot.context.properties.bind.BindHandler;
 import org.springframework.boot.context.properties.bind.Bindable;
+import org.springframework.boot.context.properties.bind.Binder;
+import org.springframework.boot.context.properties.bind.DefaultValue;
 import org.springframework.boot.context.properties.source.ConfigurationPropertyName;
 import org.springframework.boot.context.properties.source.ConfigurationPropertySources;
 import org.springframework.boot.context.properties.source.IterableConfigurationPropertySource;
-import org.springframework.core.env.SystemEnvironmentPropertySource;
-import covenant.jta.ConnectionSettings;
-import java.util.Map;
-import java.util.Set;
-import org.springframework.boot.context.properties.ConfigurationProperties;
-import org.springframework.boot.context.properties.bind.Binder;
-import org.springframework.boot.context.properties.bind.DefaultValue;
 import org.springframework.core.env.Environment;
+import org.springframework.core.env.SystemEnvironmentPropertySource;
 
 /**
  * The properties that say which of the application's own beans take part in transactions.
@@ -84,9 +84,8 @@ record Wiring(
       }
     }
     // The elements of a list are not read if another source overrides it.
-    unknown.removeIf(
-        name ->
-            known.contains(name) || (name.isLastElementIndexed() && known.contains(name.getParent())));
+    unknown.removeIf(name ->
+        known.contains(name) || (name.isLastElementIndexed() && known.contains(name.getParent())));
     if (!unknown.isEmpty()) {
       throw new IllegalStateException(
           "Covenant does not know the properties " + unknown + "; correct or remove them");

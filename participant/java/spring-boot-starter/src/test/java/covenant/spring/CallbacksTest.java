@@ -60,7 +60,10 @@ class CallbacksTest {
 
   private static ApplicationContextRunner shop(String mode) {
     return new ApplicationContextRunner()
-        .withConfiguration(AutoConfigurations.of(CovenantAutoConfiguration.class, DataSourceTransactionManagerAutoConfiguration.class))
+        .withConfiguration(
+            AutoConfigurations.of(
+                CovenantAutoConfiguration.class,
+                DataSourceTransactionManagerAutoConfiguration.class))
         .withUserConfiguration(Listeners.class)
         .withPropertyValues(
             "covenant.mode=" + mode,
@@ -97,102 +100,136 @@ class CallbacksTest {
   }
 
   private static void inRun(ApplicationContext context, Runnable work) throws Exception {
-    context.getBean(Covenant.class).run(null, transaction -> {
-      work.run();
-      return null;
-    });
+    context
+        .getBean(Covenant.class)
+        .run(
+            null,
+            transaction -> {
+              work.run();
+              return null;
+            });
   }
 
   private static void inParallel(ApplicationContext context, Runnable work) {
-    context.getBean(Covenant.class).transaction().inParallel(job -> new Thread(job).start(), same -> {
-      work.run();
-      return null;
-    }).join();
+    context
+        .getBean(Covenant.class)
+        .transaction()
+        .inParallel(
+            job -> new Thread(job).start(),
+            same -> {
+              work.run();
+              return null;
+            })
+        .join();
   }
 
   /** Runs a handler as a called service, and commits its work. */
   static void call(ApplicationContext context, Runnable handler) throws Exception {
     Covenant covenant = context.getBean(Covenant.class);
-    inRun(context, () -> {
-      try (var call = covenant.transaction().call()) {
-        call.accept(CompletableFuture.supplyAsync(() -> {
-          try (var joined = covenant.join(call.context())) {
-            handler.run();
-            return joined.prepare();
+    inRun(
+        context,
+        () -> {
+          try (var call = covenant.transaction().call()) {
+            call.accept(
+                CompletableFuture.supplyAsync(
+                        () -> {
+                          try (var joined = covenant.join(call.context())) {
+                            handler.run();
+                            return joined.prepare();
+                          }
+                        })
+                    .join());
           }
-        }).join());
-      }
-    });
+        });
   }
 
   @ParameterizedTest
   @ValueSource(strings = {"jta", "local"})
   void aCalledServiceRefusesWorkThatWaitsForTheOutcome(String mode) {
-    shop(mode).run(context -> {
-      for (Runnable work :
-          List.<Runnable>of(
-              () -> context.publishEvent(new Placed()),
-              () -> context.publishEvent(new Cancelled()),
-              () -> afterCommit(() -> {}))) {
-        for (Runnable handler :
-            List.of(
-                work,
-                () -> inMethod(context, Propagation.REQUIRED, work),
-                () -> inMethod(context, Propagation.NESTED, work),
-                () -> inParallel(context, work))) {
-          assertThatThrownBy(() -> call(context, handler))
-              .hasStackTraceContaining("NO_CALLBACK")
-              .hasStackTraceContaining("emit()");
-        }
-      }
-      assertThat(items()).isEmpty();
-      call(context, () -> {
-        inMethod(context, Propagation.REQUIRES_NEW, () -> context.publishEvent(new Placed()));
-        assertThrows(IllegalArgumentException.class, () -> inMethod(context, Propagation.NESTED, () -> {
-          context.publishEvent(new Placed());
-          throw new IllegalArgumentException();
-        }));
-        inMethod(context, Propagation.REQUIRED, () -> context.publishEvent(new Checked()));
-      });
-      assertThat(context.getBean(Listeners.class).seen).containsExactly("before", "completed");
-      assertThat(items()).hasSize(2);
-    });
+    shop(mode)
+        .run(context -> {
+          for (Runnable work :
+              List.<Runnable>of(
+                  () -> context.publishEvent(new Placed()),
+                  () -> context.publishEvent(new Cancelled()),
+                  () -> afterCommit(() -> {}))) {
+            for (Runnable handler :
+                List.of(
+                    work,
+                    () -> inMethod(context, Propagation.REQUIRED, work),
+                    () -> inMethod(context, Propagation.NESTED, work),
+                    () -> inParallel(context, work))) {
+              assertThatThrownBy(() -> call(context, handler))
+                  .hasStackTraceContaining("NO_CALLBACK")
+                  .hasStackTraceContaining("emit()");
+            }
+          }
+          assertThat(items()).isEmpty();
+          call(
+              context,
+              () -> {
+                inMethod(
+                    context, Propagation.REQUIRES_NEW, () -> context.publishEvent(new Placed()));
+                assertThrows(
+                    IllegalArgumentException.class,
+                    () ->
+                        inMethod(
+                            context,
+                            Propagation.NESTED,
+                            () -> {
+                              context.publishEvent(new Placed());
+                              throw new IllegalArgumentException();
+                            }));
+                inMethod(context, Propagation.REQUIRED, () -> context.publishEvent(new Checked()));
+              });
+          assertThat(context.getBean(Listeners.class).seen).containsExactly("before", "completed");
+          assertThat(items()).hasSize(2);
+        });
   }
 
   @ParameterizedTest
   @ValueSource(strings = {"jta", "local"})
   void theCallerGetsAnErrorOfAfterCommitWhenAllHaveRunAndNothingIsRepeated(String mode) {
-    shop(mode).run(context -> {
-      List<Throwable> thrown = new ArrayList<>();
-      List<String> later = new ArrayList<>();
-      Runnable work =
-          () -> {
-            afterCommit(() -> {
-              // After this error from its block, run would repeat that.
-              var conflict = new ConflictException("not sent", null);
-              thrown.add(conflict);
-              throw conflict;
-            });
-            afterCommit(() -> later.add("ran"));
-          };
-      for (Executable way :
-          List.<Executable>of(
-              () -> inMethod(context, Propagation.REQUIRED, work),
-              () -> inMethod(context, Propagation.REQUIRED, () -> inParallel(context, work)),
-              () -> inRun(context, () -> inMethod(context, Propagation.REQUIRED, work)),
-              () -> inRun(context, () -> inMethod(context, Propagation.NESTED, work)),
-              () -> inRun(context, () -> inMethod(context, Propagation.REQUIRES_NEW, work)),
-              () -> inRun(context, () -> inMethod(context, Propagation.REQUIRED, () -> inParallel(context, work))))) {
-        empty();
-        thrown.clear();
-        later.clear();
-        Throwable error = assertThrows(ConflictException.class, way);
-        assertThat(thrown).containsExactly(error);
-        assertThat(Errors.reason(error) + " " + Errors.effect(error)).isEqualTo("CALLBACK_FAILED PARTIAL");
-        assertThat(later).hasSize(1);
-        assertThat(items()).hasSize(1);
-        assertThat(TransactionSynchronizationManager.isSynchronizationActive()).isFalse();
-      }
-    });
+    shop(mode)
+        .run(context -> {
+          List<Throwable> thrown = new ArrayList<>();
+          List<String> later = new ArrayList<>();
+          Runnable work =
+              () -> {
+                afterCommit(() -> {
+                  // After this error from its block, run would repeat that.
+                  var conflict = new ConflictException("not sent", null);
+                  thrown.add(conflict);
+                  throw conflict;
+                });
+                afterCommit(() -> later.add("ran"));
+              };
+          for (Executable way :
+              List.<Executable>of(
+                  () -> inMethod(context, Propagation.REQUIRED, work),
+                  () -> inMethod(context, Propagation.REQUIRED, () -> inParallel(context, work)),
+                  () -> inRun(context, () -> inMethod(context, Propagation.REQUIRED, work)),
+                  () -> inRun(context, () -> inMethod(context, Propagation.NESTED, work)),
+                  () -> inRun(context, () -> inMethod(context, Propagation.REQUIRES_NEW, work)),
+                  () ->
+                      inRun(
+                          context,
+                          () ->
+                              inMethod(
+                                  context,
+                                  Propagation.REQUIRED,
+                                  () -> inParallel(context, work))))) {
+            empty();
+            thrown.clear();
+            later.clear();
+            Throwable error = assertThrows(ConflictException.class, way);
+            assertThat(thrown).containsExactly(error);
+            assertThat(Errors.reason(error) + " " + Errors.effect(error))
+                .isEqualTo("CALLBACK_FAILED PARTIAL");
+            assertThat(later).hasSize(1);
+            assertThat(items()).hasSize(1);
+            assertThat(TransactionSynchronizationManager.isSynchronizationActive()).isFalse();
+          }
+        });
   }
 }

@@ -96,7 +96,9 @@ class HibernateTenantsTest {
         .withConfiguration(AutoConfigurations.of(CovenantAutoConfiguration.class))
         .withUserConfiguration(Application.class)
         .withPropertyValues(
-            "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"), "covenant.mode=local", "covenant.primary=orders")
+            "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
+            "covenant.mode=local",
+            "covenant.primary=orders")
         .run(context -> {
           var factory = context.getBean(EntityManagerFactory.class).unwrap(SessionFactory.class);
           var jdbc = new JdbcTemplate(context.getBean(DataSource.class));

@@ -85,7 +85,11 @@ class ModesTest {
   @Test
   void anApplicationWithItsOwnPoolMustChoose() {
     bare.withPropertyValues("spring.datasource.url=" + URL)
-        .run(context -> assertThat(context).getFailure().rootCause().hasMessageContainingAll("covenant.mode=local", "covenant.mode=jta"));
+        .run(context ->
+            assertThat(context)
+                .getFailure()
+                .rootCause()
+                .hasMessageContainingAll("covenant.mode=local", "covenant.mode=jta"));
   }
 
   record NeedsJta(JtaTransactionManager manager) {}
@@ -165,9 +169,13 @@ class ModesTest {
   @Test
   void anUnknownKindStopsTheStartUntilItIsDeclared() {
     var unknown =
-        bare.withBean("homemade", DataSource.class, () -> new Homemade(new DriverManagerDataSource(URL)))
+        bare.withBean(
+                "homemade", DataSource.class, () -> new Homemade(new DriverManagerDataSource(URL)))
             .withPropertyValues("covenant.mode=local");
-    unknown.run(context -> assertThat(context).getFailure().hasMessageContainingAll("covenant.pools", "covenant.routers"));
+    unknown.run(context ->
+        assertThat(context)
+            .getFailure()
+            .hasMessageContainingAll("covenant.pools", "covenant.routers"));
     unknown.withPropertyValues("covenant.pools=homemade").run(ModesTest::assertAtomic);
   }
 

@@ -1,28 +1,27 @@
 package covenant.spring;
 
-import org.junit.jupiter.params.ParameterizedTest;
-import org.junit.jupiter.params.provider.ValueSource;
-import static org.junit.jupiter.api.Assertions.assertThrows;
-import covenant.jta.Errors;
-import org.junit.jupiter.api.BeforeEach;
-import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
-import org.springframework.jdbc.support.JdbcTransactionManager;
-import org.springframework.transaction.support.TransactionCallback;
-import org.springframework.boot.jdbc.autoconfigure.DataSourceTransactionManagerAutoConfiguration;
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import covenant.jta.Covenant;
+import covenant.jta.Errors;
 import covenant.testing.Servers;
 import java.util.List;
 import javax.sql.DataSource;
-import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
+import org.springframework.boot.jdbc.autoconfigure.DataSourceTransactionManagerAutoConfiguration;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.context.ApplicationContext;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
+import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.support.TransactionCallback;
 import org.springframework.transaction.support.TransactionTemplate;
 
 /** A pool that does not take part is refused, unless the application allows it. */
@@ -47,7 +46,9 @@ class RawPoolsTest {
     TransactionCallback<Integer> work =
         status -> {
           new JdbcTemplate(pool).execute("SELECT 1");
-          return context.getBean("ordersJdbcTemplate", JdbcTemplate.class).update("INSERT INTO spring_item VALUES (1)");
+          return context
+              .getBean("ordersJdbcTemplate", JdbcTemplate.class)
+              .update("INSERT INTO spring_item VALUES (1)");
         };
     Covenant covenant = context.getBean(Covenant.class);
     switch (way) {
@@ -69,7 +70,10 @@ class RawPoolsTest {
   @Test
   void anUnnamedBeanStopsTheStartUnlessItIsAllowed() {
     var withRaw = shop.withBean("raw", DataSource.class, RawPoolsTest::raw);
-    withRaw.run(context -> assertThat(context).getFailure().hasMessageContainingAll("covenant.beans.NAME=raw", "covenant.outside=raw"));
+    withRaw.run(context ->
+        assertThat(context)
+            .getFailure()
+            .hasMessageContainingAll("covenant.beans.NAME=raw", "covenant.outside=raw"));
     withRaw
         .withPropertyValues("covenant.outside=raw")
         .run(context -> {
@@ -84,14 +88,16 @@ class RawPoolsTest {
   @ValueSource(strings = {"jta", "local"})
   void anyOtherPoolFailsEachTransactionThatUsesIt(String mode) {
     DataSource pool = raw();
-    inMode(mode).run(context -> {
-      new JdbcTemplate(pool).execute("SELECT 1");
-      for (Way way : Way.values()) {
-        Exception error = assertThrows(Exception.class, () -> use(context, pool, way));
-        assertThat(error).as(way.name()).hasStackTraceContaining("covenant.outside");
-        assertThat(Errors.reason(error) + " " + Errors.effect(error)).isEqualTo("NOT_JOINED PARTIAL");
-      }
-    });
+    inMode(mode)
+        .run(context -> {
+          new JdbcTemplate(pool).execute("SELECT 1");
+          for (Way way : Way.values()) {
+            Exception error = assertThrows(Exception.class, () -> use(context, pool, way));
+            assertThat(error).as(way.name()).hasStackTraceContaining("covenant.outside");
+            assertThat(Errors.reason(error) + " " + Errors.effect(error))
+                .isEqualTo("NOT_JOINED PARTIAL");
+          }
+        });
     assertThat(items()).isEmpty();
   }
 
@@ -100,18 +106,20 @@ class RawPoolsTest {
   void aPoolWithATransactionOfItsOwnIsOutside(String mode) {
     DataSource pool = raw();
     var own = new TransactionTemplate(new JdbcTransactionManager(pool));
-    inMode(mode).run(context -> {
-      var ours = new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
-      var orders = context.getBean("ordersJdbcTemplate", JdbcTemplate.class);
-      String insert = "INSERT INTO spring_item VALUES (1)";
-      own.execute(status -> ours.execute(inner -> orders.update(insert)));
-      ours.execute(status -> own.execute(inner -> new JdbcTemplate(pool).update(insert)));
-    });
+    inMode(mode)
+        .run(context -> {
+          var ours = new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
+          var orders = context.getBean("ordersJdbcTemplate", JdbcTemplate.class);
+          String insert = "INSERT INTO spring_item VALUES (1)";
+          own.execute(status -> ours.execute(inner -> orders.update(insert)));
+          ours.execute(status -> own.execute(inner -> new JdbcTemplate(pool).update(insert)));
+        });
     assertThat(items()).hasSize(2);
   }
 
   private ApplicationContextRunner inMode(String mode) {
     return shop.withPropertyValues("covenant.mode=" + mode)
-        .withConfiguration(AutoConfigurations.of(DataSourceTransactionManagerAutoConfiguration.class));
+        .withConfiguration(
+            AutoConfigurations.of(DataSourceTransactionManagerAutoConfiguration.class));
   }
 }

@@ -1,6 +1,5 @@
 package covenant.spring;
 
-import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
@@ -13,6 +12,7 @@ import java.lang.reflect.Proxy;
 import java.util.List;
 import org.apache.kafka.clients.producer.MockProducer;
 import org.apache.kafka.common.serialization.StringSerializer;
+import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -143,7 +143,9 @@ class SendersTest {
       try (Logged logged = new Logged()) {
         switch (outermost) {
           case "method" -> assertFailsAfterTheCommit(() -> method.execute(work));
-          case "run" -> assertFailsAfterTheCommit(() -> covenant.run(null, transaction -> method.execute(work)));
+          case "run" ->
+              assertFailsAfterTheCommit(
+                  () -> covenant.run(null, transaction -> method.execute(work)));
           default -> {
             covenant.transactionManager().begin();
             method.execute(work);
@@ -161,7 +163,9 @@ class SendersTest {
 
   /** JMS and Kafka commit in afterCommit. RabbitMQ does so later, where Spring only logs errors. */
   private static void assertFailsAfterTheCommit(ThrowingCallable work) {
-    assertThatThrownBy(work).hasMessage("the broker is down").satisfies(error -> assertThat(error.getSuppressed()).hasSize(1));
+    assertThatThrownBy(work)
+        .hasMessage("the broker is down")
+        .satisfies(error -> assertThat(error.getSuppressed()).hasSize(1));
   }
 
   @Test
@@ -171,7 +175,8 @@ class SendersTest {
         .withPropertyValues("covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"))
         .run(context -> {
           for (Runnable send : sends) {
-            assertThatThrownBy(() -> CallbacksTest.call(context, send)).hasStackTraceContaining("NO_CALLBACK");
+            assertThatThrownBy(() -> CallbacksTest.call(context, send))
+                .hasStackTraceContaining("NO_CALLBACK");
           }
         });
   }

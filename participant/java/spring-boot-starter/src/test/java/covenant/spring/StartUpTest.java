@@ -1,9 +1,5 @@
 package covenant.spring;
 
-import java.util.Map;
-import org.springframework.core.env.MapPropertySource;
-import org.springframework.core.env.StandardEnvironment;
-import org.springframework.core.env.SystemEnvironmentPropertySource;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
@@ -20,6 +16,7 @@ import java.io.PrintWriter;
 import java.io.StringWriter;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.Map;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -31,6 +28,9 @@ import org.springframework.boot.jdbc.autoconfigure.DataSourceTransactionManagerA
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.context.annotation.Bean;
 import org.springframework.core.env.Environment;
+import org.springframework.core.env.MapPropertySource;
+import org.springframework.core.env.StandardEnvironment;
+import org.springframework.core.env.SystemEnvironmentPropertySource;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
@@ -117,9 +117,13 @@ class StartUpTest {
             "covenant.databases.orders.hikari.data-source-properties.ApplicationName=shop")
         .withInitializer(context -> {
           var sources = context.getEnvironment().getPropertySources();
-          sources.addLast(new MapPropertySource("older", Map.of("covenant.outside[0]", "kafka", "covenant.outside[1]", "rabbit")));
+          sources.addLast(
+              new MapPropertySource(
+                  "older",
+                  Map.of("covenant.outside[0]", "kafka", "covenant.outside[1]", "rabbit")));
           String name = StandardEnvironment.SYSTEM_ENVIRONMENT_PROPERTY_SOURCE_NAME;
-          sources.replace(name, new SystemEnvironmentPropertySource(name, Map.of("COVENANT_ACTOR", "cron")));
+          sources.replace(
+              name, new SystemEnvironmentPropertySource(name, Map.of("COVENANT_ACTOR", "cron")));
         })
         .run(context -> assertThat(context).hasNotFailed());
   }
@@ -127,11 +131,13 @@ class StartUpTest {
   @Test
   void aPropertyThatWouldHaveNoEffectStopsTheStart() {
     shop.withPropertyValues("covenant.mode=local", "covenant.beans.stock=pool")
-        .run(context -> assertThat(context).getFailure().hasMessageContaining("covenant.beans.stock is"));
+        .run(context ->
+            assertThat(context).getFailure().hasMessageContaining("covenant.beans.stock is"));
     shop.withPropertyValues(
             "covenant.databases.archive.url=" + Servers.jdbcUrl("ORDERS_URL"),
             "spring.datasource.hikari.schema=red")
-        .run(context -> assertThat(context).getFailure().hasStackTraceContaining("applies to no pool"));
+        .run(context ->
+            assertThat(context).getFailure().hasStackTraceContaining("applies to no pool"));
   }
 
   @Test
@@ -169,7 +175,8 @@ class StartUpTest {
   void aTestMayLeaveOutTheDatabase() {
     new ApplicationContextRunner()
         .withConfiguration(AutoConfigurations.of(CovenantAutoConfiguration.class))
-        .withPropertyValues("covenant.mode=local", "covenant.primary=orders", "covenant.keys-in=orders")
+        .withPropertyValues(
+            "covenant.mode=local", "covenant.primary=orders", "covenant.keys-in=orders")
         .run(context -> assertThat(context).hasNotFailed());
   }
 

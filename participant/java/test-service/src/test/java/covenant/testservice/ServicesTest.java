@@ -112,7 +112,9 @@ class ServicesTest {
       String its = "http://127.0.0.1:" + other.getEnvironment().getProperty("local.server.port");
       assertRun("JOIN_REFUSED", "", insert("orders", 1), call(its, insert("stock", 1)));
       assertItems("[[], []]");
-      assertEquals(200, send(post("/run", "", insert("stock", 2)).uri(URI.create(its + "/run"))).statusCode());
+      assertEquals(
+          200,
+          send(post("/run", "", insert("stock", 2)).uri(URI.create(its + "/run"))).statusCode());
     }
     assertItems("[[], [2]]");
   }

@@ -319,7 +319,11 @@ class DynamicTest {
     unnamed
         .withUserConfiguration(OnJdbc.class)
         .withPropertyValues("covenant.primary=orders")
-        .run(context -> assertThat(context).getFailure().hasStackTraceContaining("[dataSource/copy, dataSource/master, dataSource/stock_1]"));
+        .run(context ->
+            assertThat(context)
+                .getFailure()
+                .hasStackTraceContaining(
+                    "[dataSource/copy, dataSource/master, dataSource/stock_1]"));
   }
 
   @Test

@@ -37,7 +37,8 @@ class NamingTest {
               AutoConfigurations.of(
                   CovenantAutoConfiguration.class,
                   ClassUtils.resolveClassName("covenant.spring.FallbackManager", null)))
-          .withPropertyValues("covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"), "covenant.mode=local");
+          .withPropertyValues(
+              "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"), "covenant.mode=local");
 
   @BeforeEach
   void fill() {

@@ -175,8 +175,22 @@ class PoolHooksTest {
         "CREATE OR REPLACE FUNCTION hooks_become() RETURNS text LANGUAGE sql"
             + " AS $$ SELECT concat(current_schema, set_config('search_path', 'pg_catalog', true)) $$");
     String look = "SELECT public.hooks_become()";
-    run("wrapper", false, 2, "separate", shop -> assertThat(shop.visit(look, null, null)).containsExactly("publicpg_catalog", "pg_catalogpg_catalog"));
-    run("subclass", false, 2, "separate", shop -> assertThatThrownBy(() -> shop.visit(look, null, null)).hasStackTraceContaining("OTHER_SETTINGS"));
+    run(
+        "wrapper",
+        false,
+        2,
+        "separate",
+        shop ->
+            assertThat(shop.visit(look, null, null))
+                .containsExactly("publicpg_catalog", "pg_catalogpg_catalog"));
+    run(
+        "subclass",
+        false,
+        2,
+        "separate",
+        shop ->
+            assertThatThrownBy(() -> shop.visit(look, null, null))
+                .hasStackTraceContaining("OTHER_SETTINGS"));
     Servers.sql("orders", "DROP FUNCTION hooks_become");
   }
 

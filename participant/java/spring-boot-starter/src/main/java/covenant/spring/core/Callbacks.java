@@ -1,8 +1,8 @@
 package covenant.spring.core;
 
 import covenant.jta.CovenantTransaction;
-import covenant.jta.Errors;
 import covenant.jta.CovenantTransactionManager;
+import covenant.jta.Errors;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.IdentityHashMap;
@@ -36,7 +36,9 @@ public final class Callbacks {
 
   /** Lets the added ones release their sessions, takes them off the thread, and returns them. */
   public List<TransactionSynchronization> takeAdded() {
-    before.stream().filter(RawPools.class::isInstance).forEach(TransactionSynchronization::beforeCompletion);
+    before.stream()
+        .filter(RawPools.class::isInstance)
+        .forEach(TransactionSynchronization::beforeCompletion);
     List<TransactionSynchronization> added = added();
     replaceWith(added);
     TransactionSynchronizationUtils.triggerBeforeCompletion();
@@ -230,7 +232,9 @@ public final class Callbacks {
       throw (E) error;
     }
 
-    /** RabbitMQ's channels and event listeners work here. Plain Spring only logs their errors too. */
+    /**
+     * RabbitMQ's channels and event listeners work here. Plain Spring only logs their errors too.
+     */
     @Override
     public void afterCompletion(int status) {
       if (status != STATUS_COMMITTED) {
@@ -246,7 +250,8 @@ public final class Callbacks {
               "the transaction has committed, but %s failed after that. A message that it had to send"
                   + " was not sent, unless only the broker's answer was lost. Do not repeat the"
                   + " transaction; emit an event for a message that must not be lost";
-          LogFactory.getLog(Callbacks.class).error(what.formatted(callback.getClass().getName()), e);
+          LogFactory.getLog(Callbacks.class)
+              .error(what.formatted(callback.getClass().getName()), e);
         }
       }
     }

@@ -1,9 +1,9 @@
 package covenant.spring.core;
 
-import java.util.stream.Stream;
 import covenant.jta.CovenantTransaction;
 import jakarta.transaction.Synchronization;
 import java.util.List;
+import java.util.stream.Stream;
 import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.transaction.event.TransactionPhase;
 import org.springframework.transaction.event.TransactionalApplicationListener;
@@ -49,15 +49,20 @@ record CalledService(CovenantTransaction transaction) implements Synchronization
     }
     return switch (callback.getClass().getSimpleName()) {
       // These hold what another server's own transaction sends after the commit.
-      case "KafkaResourceSynchronization", "RabbitResourceSynchronization", "RedisTransactionSynchronizer" -> true;
+      case "KafkaResourceSynchronization",
+          "RabbitResourceSynchronization",
+          "RedisTransactionSynchronizer" ->
+          true;
       case "JmsResourceSynchronization" -> {
         var fields = new DirectFieldAccessor(callback);
         yield (Boolean) fields.getPropertyValue("transacted")
-            && !Proxies.is(fields.getPropertyValue("resourceKey"), "covenant.spring.Senders$Joining");
+            && !Proxies.is(
+                fields.getPropertyValue("resourceKey"), "covenant.spring.Senders$Joining");
       }
       // The callback of Hibernate's sessions overrides the method, and does nothing in it.
       case "SpringSessionSynchronization" -> false;
-      default -> overrides(callback, "afterCommit") || overrides(callback, "processResourceAfterCommit");
+      default ->
+          overrides(callback, "afterCommit") || overrides(callback, "processResourceAfterCommit");
     };
   }
 
@@ -65,13 +70,16 @@ record CalledService(CovenantTransaction transaction) implements Synchronization
   private static boolean overrides(TransactionSynchronization callback, String name) {
     String base = TransactionSynchronization.class.getPackageName();
     return Stream.of(ReflectionUtils.getAllDeclaredMethods(callback.getClass()))
-        .anyMatch(one -> one.getName().equals(name) && !one.getDeclaringClass().getPackageName().equals(base));
+        .anyMatch(one ->
+            one.getName().equals(name) && !one.getDeclaringClass().getPackageName().equals(base));
   }
 
   /** Null unless Spring has added the callback for a transactional event listener. */
-  private static TransactionalApplicationListener<?> listenerOf(TransactionSynchronization callback) {
+  private static TransactionalApplicationListener<?> listenerOf(
+      TransactionSynchronization callback) {
     return callback.getClass().getPackageName().equals(TransactionPhase.class.getPackageName())
-        ? (TransactionalApplicationListener<?>) new DirectFieldAccessor(callback).getPropertyValue("listener")
+        ? (TransactionalApplicationListener<?>)
+            new DirectFieldAccessor(callback).getPropertyValue("listener")
         : null;
   }
 }

@@ -2,7 +2,6 @@ package covenant.spring.core;
 
 import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
-import jakarta.transaction.TransactionSynchronizationRegistry;
 import java.util.List;
 import org.springframework.transaction.jta.JtaAfterCompletionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronization;
@@ -56,7 +55,8 @@ final class DeferredCallbacks implements TransactionSynchronization {
   public void afterCompletion(int status) {
     TransactionSynchronization all = new Callbacks.Waiting(callbacks);
     if (isChild && status == STATUS_COMMITTED) {
-      transactions.registerInterposedSynchronization(new JtaAfterCompletionSynchronization(List.of(all)));
+      transactions.registerInterposedSynchronization(
+          new JtaAfterCompletionSynchronization(List.of(all)));
     } else {
       all.afterCompletion(status);
     }

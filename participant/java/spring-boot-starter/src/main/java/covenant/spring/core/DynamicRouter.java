@@ -6,7 +6,6 @@ import com.baomidou.dynamic.datasource.toolkit.DynamicDataSourceContextHolder;
 import com.baomidou.dynamic.datasource.tx.TransactionContext;
 import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
-import java.sql.SQLException;
 import java.util.Map;
 import java.util.Objects;
 import java.util.function.Function;

@@ -11,7 +11,6 @@ import java.util.HashMap;
 import java.util.Map;
 import java.util.Set;
 import java.util.function.Function;
-import java.util.function.Predicate;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.springframework.aop.support.AopUtils;
@@ -42,8 +41,7 @@ final class FollowingConnection implements InvocationHandler {
   private final Map<Route, Connection> byRoute = new HashMap<>();
 
   private FollowingConnection(
-      CovenantTransactionManager transactions,
-      Function<CovenantTransaction, DataSource> chosen)
+      CovenantTransactionManager transactions, Function<CovenantTransaction, DataSource> chosen)
       throws SQLException {
     this.transactions = transactions;
     this.transaction = transactions.getTransaction();
@@ -56,8 +54,7 @@ final class FollowingConnection implements InvocationHandler {
    * @param chosen gives the pool for the thread's key
    */
   static Object open(
-      CovenantTransactionManager transactions,
-      Function<CovenantTransaction, DataSource> chosen)
+      CovenantTransactionManager transactions, Function<CovenantTransaction, DataSource> chosen)
       throws SQLException {
     return proxy(Connection.class, new FollowingConnection(transactions, chosen));
   }
@@ -103,8 +100,7 @@ final class FollowingConnection implements InvocationHandler {
     if (bound != null && !byRoute.containsKey(route)) {
       byRoute.put(route, connect(chosen.apply(transaction), bound));
     }
-    Connection target =
-        bound == null ? first : byRoute.get(route);
+    Connection target = bound == null ? first : byRoute.get(route);
     Object statement =
         AopUtils.invokeJoinpointUsingReflection(target == null ? first : target, method, arguments);
     return target == null ? onlyReading(statement, method.getReturnType(), route.key) : statement;

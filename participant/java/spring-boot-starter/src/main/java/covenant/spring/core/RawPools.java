@@ -53,7 +53,8 @@ public record RawPools(CovenantTransaction transaction) implements TransactionSy
       return true;
     }
     List<DataSource> pools = Routes.poolsOf(source);
-    if (pools.isEmpty() || !pools.stream().allMatch(one -> ALLOWED.contains(one) || Routes.isOurs(one))) {
+    if (pools.isEmpty()
+        || !pools.stream().allMatch(one -> ALLOWED.contains(one) || Routes.isOurs(one))) {
       return false;
     }
     ALLOWED.add(source);
@@ -70,7 +71,10 @@ public record RawPools(CovenantTransaction transaction) implements TransactionSy
   @Override
   public void beforeCompletion() {
     for (Object key : TransactionSynchronizationManager.getResourceMap().keySet()) {
-      if (transaction != null && key instanceof DataSource pool && !isAllowed(pool) && !hasBegun(pool)) {
+      if (transaction != null
+          && key instanceof DataSource pool
+          && !isAllowed(pool)
+          && !hasBegun(pool)) {
         String why =
             "the transaction has used a %s that is not Covenant's, so those statements took effect"
                 + " by themselves; make that pool a bean, and name it with covenant.beans.NAME or"

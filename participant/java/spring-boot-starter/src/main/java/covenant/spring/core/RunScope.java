@@ -137,7 +137,8 @@ final class RunScope implements TransactionSynchronization {
     try {
       releaseSessions();
       if (status == STATUS_COMMITTED) {
-        new Callbacks.Waiting(TransactionSynchronizationManager.getSynchronizations()).afterCommit();
+        new Callbacks.Waiting(TransactionSynchronizationManager.getSynchronizations())
+            .afterCommit();
       }
     } finally {
       List<TransactionSynchronization> all =

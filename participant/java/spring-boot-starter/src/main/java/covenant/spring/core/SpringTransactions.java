@@ -297,7 +297,8 @@ public class SpringTransactions extends JtaTransactionManager {
     if (isOutermostInRun && isGlobalRollbackOnParticipationFailure()) {
       run.enter(status, definition);
     } else if (status.isNewSynchronization()) {
-      TransactionSynchronizationManager.registerSynchronization(new RawPools(transactions.getTransaction()));
+      TransactionSynchronizationManager.registerSynchronization(
+          new RawPools(transactions.getTransaction()));
       // An EntityManager would never flush again if it joined in a read-only method.
       boolean isReadOnly = TransactionSynchronizationManager.isCurrentTransactionReadOnly();
       TransactionSynchronizationManager.setCurrentTransactionReadOnly(

@@ -1,10 +1,10 @@
 package covenant.spring.local;
 
-import covenant.spring.core.RawPools;
 import covenant.jta.ConnectionHook;
 import covenant.jta.ConnectionHook.Owner;
 import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
+import covenant.spring.core.RawPools;
 import covenant.spring.core.Routes;
 import java.sql.Connection;
 import java.sql.SQLException;
@@ -88,8 +88,7 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
   public boolean isBound(Predicate<Connection> isIt) {
     return Map.copyOf(TransactionSynchronizationManager.getResourceMap()).entrySet().stream()
         .filter(bound -> Part.all().noneMatch(part -> part.holder == bound.getValue()))
-        .anyMatch(
-            bound -> holds(bound.getValue(), isIt) && !RawPools.hasBegun(bound.getKey()));
+        .anyMatch(bound -> holds(bound.getValue(), isIt) && !RawPools.hasBegun(bound.getKey()));
   }
 
   @Override

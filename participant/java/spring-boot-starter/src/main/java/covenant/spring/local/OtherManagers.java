@@ -3,9 +3,7 @@ package covenant.spring.local;
 import covenant.spring.core.OwnManager;
 import java.sql.Connection;
 import java.util.function.Predicate;
-import javax.sql.DataSource;
 import org.springframework.jdbc.datasource.ConnectionHolder;
-import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /**

@@ -113,7 +113,8 @@ final class Part {
         && TransactionSynchronizationManager.getResource(manager.source()) != holder
         // An application that only unbinds the connection leaves Spring's callbacks on the thread.
         && !(TransactionSynchronizationManager.isSynchronizationActive()
-            && TransactionSynchronizationManager.getSynchronizations().stream().anyMatch(RawPools.class::isInstance));
+            && TransactionSynchronizationManager.getSynchronizations().stream()
+                .anyMatch(RawPools.class::isInstance));
   }
 
   /** Lets the manager open its sessions. */
