@@ -257,7 +257,7 @@ def test_another_isolation_level_is_used_or_refused(app: App) -> None:
 def test_a_called_service_refuses_a_listener_for_the_commit(app: App, is_explicit: bool) -> None:
     with app.covenant.transaction() as tx:
         call = tx.call()
-        with pytest.raises(Misuse, match="NO_OUTCOME.*emit"), app.covenant.join(call.context) as service:
+        with pytest.raises(Misuse, match=r"NO_OUTCOME.*emit"), app.covenant.join(call.context) as service:
             session = service.session("orders") if is_explicit else app.sessions()
             listen(session)
             session.add(Order(id=1))
