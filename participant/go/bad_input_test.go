@@ -145,7 +145,7 @@ func TestAnotherKeyIsNoSuccessAmongSeveralErrors(t *testing.T) {
 	nothing := func(context.Context) error { return nil }
 	succeed(t, s.run(key, nothing))
 	s.refused(ErrAborted, "BLOCK_FAILED", func(ctx context.Context) error {
-		return errors.Join(s.insert(ctx, 1, both...), s.run("", nothing, WithRuns(0)), s.run(key, nothing))
+		return errors.Join(s.insert(ctx, 1, both...), s.run("", nothing, WithRuns(0)), s.run(key, nothing, Independent()))
 	})
 }
 

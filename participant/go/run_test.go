@@ -117,8 +117,8 @@ func TestAKeyThatAnotherRunHoldsIsUnknown(t *testing.T) {
 		key := randomHex(8)
 		succeed(t, s.run(key, func(ctx context.Context) error {
 			// The second connection is made first, so that the short timeout is spent waiting for the key.
-			succeed(t, s.run("", func(ctx context.Context) error { return s.exec(ctx, database, "SELECT 1") }))
-			isKind(t, s.run(key, s.inserting(2), WithTimeout(2*time.Second), WithRuns(1)), ErrUnknown, "KEY_IN_USE")
+			succeed(t, s.run("", func(ctx context.Context) error { return s.exec(ctx, database, "SELECT 1") }, Independent()))
+			isKind(t, s.run(key, s.inserting(2), WithTimeout(2*time.Second), WithRuns(1), Independent()), ErrUnknown, "KEY_IN_USE")
 			return s.insert(ctx, 1, both...)
 		}))
 		equal(t, s.items(), "[1] [1]")

@@ -11,8 +11,8 @@ use anyhow::Result;
 
 use crate::{Source, repository, sources};
 
-/// The scripts that run no test of their own.
-const FOR_PEOPLE: [&str; 2] = ["tests/scripts/one", "tests/scripts/quick-check"];
+/// The scripts that no tier needs.
+const FOR_PEOPLE: [&str; 1] = ["tests/scripts/quick-check"];
 
 /// The commands of a script, without its comments.
 fn commands(path: &Path) -> Result<String> {

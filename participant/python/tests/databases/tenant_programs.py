@@ -15,7 +15,8 @@ from .django_shop import setup  # noqa: F401
 from .orm import url_for
 from .shop import COORDINATOR, sql
 
-SEEN = "concat_ws(' ', current_user, nullif(current_setting('app.tenant', true), ''))"
+SETTING = "nullif(current_setting('{}', true), '')"
+SEEN = f"concat_ws(' ', current_user, {SETTING.format('app.tenant')}, {SETTING.format('audit.name')})"
 SCHEMA = f"""
     DROP SCHEMA IF EXISTS books CASCADE; CREATE SCHEMA books;
     CREATE TABLE books.seen (line text); CREATE TABLE books.parent (id int PRIMARY KEY); INSERT INTO books.parent VALUES (1);

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext, suppress
+from contextvars import copy_context
 from typing import Any
 
 import pytest
@@ -100,7 +101,7 @@ def test_connections_of_a_managed_engine_join(managed: App) -> None:
 
 
 def test_a_connection_of_an_engine_that_is_only_given_is_refused() -> None:
-    with application(is_managed=False) as app, app.engines["orders"].connect() as earlier:
+    with application(is_managed=False, pool_size=3) as app, app.engines["orders"].connect() as earlier:
         for connect in (app.engines["orders"].connect, lambda: nullcontext(earlier)):
             with pytest.raises(Misuse, match=r"NOT_JOINED.*manage\(\).*outside\(\)"), app.covenant.transaction() as tx:
                 insert(tx, 1)
@@ -261,7 +262,7 @@ def test_a_called_service_refuses_a_listener_for_the_commit(app: App, is_explici
             session = service.session("orders") if is_explicit else app.sessions()
             listen(session)
             session.add(Order(id=1))
-            session.commit()
+        call.drop()
     assert items() == [[], []]
 
 
@@ -314,7 +315,7 @@ def test_a_thread_that_outlives_an_abort_cannot_commit(app: App) -> None:
 
     with ThreadPoolExecutor(1) as threads:
         with suppress(Cancelled), app.covenant.transaction():
-            late = threads.submit(work)
+            late = threads.submit(copy_context().run, work)
             has_flushed.wait(60)
             raise Cancelled
         has_aborted.set()

@@ -9,6 +9,7 @@ import random
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
+from contextvars import copy_context
 from typing import Annotated, Any
 
 import httpx
@@ -153,7 +154,7 @@ class Run:
 
     def elsewhere(self, name: str, item: int) -> None:
         with ThreadPoolExecutor(1) as threads:
-            threads.submit(self.other_session, name, item).result()
+            threads.submit(copy_context().run, self.other_session, name, item).result()
 
     def close(self) -> None:
         for connection in self.early.values():

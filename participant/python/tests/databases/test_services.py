@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
 from typing import Any
 from wsgiref.simple_server import make_server
 
@@ -15,7 +16,7 @@ import httpx
 import pytest
 from scripted import Scripted, eventually
 
-from covenant_sql import CONTEXT_HEADER, RECEIPT_HEADER, Aborted, AsyncCovenant, Covenant, Misuse, asgi, outside, wsgi
+from covenant_sql import CONTEXT_HEADER, RECEIPT_HEADER, Aborted, AsyncCovenant, Covenant, Misuse, asgi, wsgi
 from covenant_sql.httpx import AsyncTransport, Transport
 
 from .shop import COORDINATOR, ORDERS, STOCK, by_url, insert, items, prepared
@@ -137,14 +138,14 @@ def test_a_second_middleware_fails_the_call_instead_of_replacing_its_receipt(war
         assert RECEIPT_HEADER not in response.headers
 
 
-def test_an_unrelated_thread_needs_a_bound_transport(warehouse: Warehouse) -> None:
+def test_a_thread_needs_the_context_or_a_bound_transport(warehouse: Warehouse) -> None:
     transport = Transport(httpx.HTTPTransport(verify=False))
     with by_url().transaction() as tx, ThreadPoolExecutor(2) as threads:
-        with pytest.raises(Misuse, match="NO_TRANSACTION"), outside():
+        with pytest.raises(Misuse, match="NO_TRANSACTION"):
             list(threads.map(client_of(warehouse).post, ["/ok"]))
-        with httpx.Client(base_url=warehouse.url, transport=transport.bound_to(tx)) as client, outside():
+        with httpx.Client(base_url=warehouse.url, transport=transport.bound_to(tx)) as client:
             assert threads.submit(client.post, "/ok").result().status_code == 200
-        assert threads.submit(client_of(warehouse).post, "/ok").result().status_code == 200
+        assert threads.submit(copy_context().run, client_of(warehouse).post, "/ok").result().status_code == 200
         assert items() == [[], []]
     assert items() == [[], [1, 2]]
     with pytest.raises(Misuse, match="ENDED"):

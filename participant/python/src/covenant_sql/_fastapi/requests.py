@@ -75,6 +75,8 @@ class Request:
         self.closes: dict[Holder, Callable[[], Awaitable[None]]] = {}
         """For the sessions of dependencies that have ended early: what those would have done after the response."""
         self._dependencies: list[_Dependency] = []
+        self._work: set[Holder] = set()
+        """Those that had work while the dependencies were ending."""
 
     def follow(self) -> None:
         """Makes the transaction of a blocking dependency current for the next dependencies and the handler."""
@@ -114,11 +116,17 @@ class Request:
                 self.is_ending, self.has_block = True, self.is_in_block()
                 if not self.is_complete:
                     self._check_order()
-                work = self._unfinished()
                 while self._dependencies and self.is_unfinished():
-                    await self._end_last(work)
+                    self._work |= self._unfinished()
+                    await self._end_last()
         finally:
             self.is_ending, self.watched = False, set()
+
+    def note_commit(self, holder: Holder, commit_again: Callable[[], Awaitable[None]]) -> None:
+        """Comes before a dependency commits a session at its early end."""
+        self.commits[holder] = commit_again
+        if holder.is_unfinished():
+            self._work.add(holder)
 
     def _check_order(self) -> None:
         """Refuses a dependency between two with work. When its end showed that it holds none, one would have committed."""
@@ -127,13 +135,13 @@ class Request:
             if at + 1 < following:
                 raise self._dependencies[at + 1].ends_too_early()
 
-    async def _end_last(self, work: set[Holder]) -> None:
+    async def _end_last(self) -> None:
         """If it held no work and something follows, the refusal reaches the earlier dependencies, which roll back."""
         last, unfinished, commits = self._dependencies[-1], self._unfinished(), len(self.commits)
         may_end = self.is_complete or self._shows_work(last)
         await self._end_early(self._dependencies.pop())
         if not (may_end or len(self.commits) > commits or unfinished - self._unfinished()) and self.is_unfinished():
-            raise marked(last.ends_too_early(), "DEPENDENCY_ORDER", "partial" if commits or work - unfinished else "nothing")
+            raise marked(last.ends_too_early(), "DEPENDENCY_ORDER", "partial" if self._work - unfinished else "nothing")
 
     async def _end_early(self, dependency: _Dependency) -> None:
         """Its sessions commit again and close where it would have ended, so that no later write is lost."""

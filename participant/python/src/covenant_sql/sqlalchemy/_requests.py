@@ -33,7 +33,7 @@ async def _commit(session: Session, is_async: bool) -> None:
 def note_commit(session: Session) -> None:
     """In FastAPI's own order this commit would include the later work, so that gets one too."""
     if (request := ending()) and (part := _part(session)):
-        request.commits[part] = partial(_commit, session, part.is_async)
+        request.note_commit(part, partial(_commit, session, part.is_async))
 
 
 def postpone_close(session: Session, close: Callable[[], None]) -> bool:

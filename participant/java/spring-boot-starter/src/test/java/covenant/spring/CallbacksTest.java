@@ -225,7 +225,7 @@ class CallbacksTest {
             Throwable error = assertThrows(ConflictException.class, way);
             assertThat(thrown).containsExactly(error);
             assertThat(Errors.reason(error) + " " + Errors.effect(error))
-                .isEqualTo("CALLBACK_FAILED PARTIAL");
+                .isEqualTo("CALLBACK_FAILED partial");
             assertThat(later).hasSize(1);
             assertThat(items()).hasSize(1);
             assertThat(TransactionSynchronizationManager.isSynchronizationActive()).isFalse();

@@ -111,6 +111,7 @@ class OpenInViewTest {
                 var request = post("/sell").header(Call.CONTEXT_HEADER, call.context());
                 var answer = new FutureTask<>(() -> service.perform(request).andReturn());
                 new Thread(answer).start();
+                assertThat(answer.get().getResponse().getContentAsString()).isEmpty();
                 call.accept(answer.get().getResponse().getHeader(Call.RECEIPT_HEADER));
                 return null;
               });

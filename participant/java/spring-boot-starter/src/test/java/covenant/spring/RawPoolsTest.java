@@ -1,5 +1,7 @@
 package covenant.spring;
 
+import org.springframework.context.annotation.Bean;
+import org.springframework.beans.factory.annotation.Qualifier;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
@@ -95,10 +97,29 @@ class RawPoolsTest {
             Exception error = assertThrows(Exception.class, () -> use(context, pool, way));
             assertThat(error).as(way.name()).hasStackTraceContaining("covenant.outside");
             assertThat(Errors.reason(error) + " " + Errors.effect(error))
-                .isEqualTo("NOT_JOINED PARTIAL");
+                .isEqualTo("NOT_JOINED partial");
           }
         });
     assertThat(items()).isEmpty();
+  }
+
+  @Test
+  void theBeanThatCovenantWasGivenFailsATransactionThatUsesItDirectly() {
+    DataSource pool = raw();
+    inMode("local")
+        .withBean("raw", DataSource.class, () -> pool)
+        .withUserConfiguration(Wrapping.class)
+        .run(context ->
+            assertThat(Errors.reason(assertThrows(Exception.class, () -> use(context, pool, Way.COMMIT))))
+                .isEqualTo("NOT_JOINED"));
+    assertThat(items()).isEmpty();
+  }
+
+  static class Wrapping {
+    @Bean
+    DataSource wrapped(Covenant covenant, @Qualifier("raw") DataSource raw) {
+      return covenant.dataSource("other", raw);
+    }
   }
 
   @ParameterizedTest
