@@ -1,7 +1,5 @@
 package covenant.spring;
 
-import org.springframework.context.annotation.Bean;
-import org.springframework.beans.factory.annotation.Qualifier;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
@@ -14,10 +12,12 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.beans.factory.annotation.Qualifier;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.jdbc.autoconfigure.DataSourceTransactionManagerAutoConfiguration;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.context.ApplicationContext;
+import org.springframework.context.annotation.Bean;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
@@ -110,7 +110,9 @@ class RawPoolsTest {
         .withBean("raw", DataSource.class, () -> pool)
         .withUserConfiguration(Wrapping.class)
         .run(context ->
-            assertThat(Errors.reason(assertThrows(Exception.class, () -> use(context, pool, Way.COMMIT))))
+            assertThat(
+                    Errors.reason(
+                        assertThrows(Exception.class, () -> use(context, pool, Way.COMMIT))))
                 .isEqualTo("NOT_JOINED"));
     assertThat(items()).isEmpty();
   }

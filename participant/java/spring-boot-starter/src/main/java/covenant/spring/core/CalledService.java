@@ -59,8 +59,8 @@ record CalledService(CovenantTransaction transaction) implements Synchronization
             && !Proxies.is(
                 fields.getPropertyValue("resourceKey"), "covenant.spring.Senders$Joining");
       }
-      // The callback of Hibernate's sessions overrides the method, and does nothing in it.
-      case "SpringSessionSynchronization" -> false;
+      // These only end a session, whose changes are written before the prepare.
+      case "SpringSessionSynchronization", "ExtendedEntityManagerSynchronization" -> false;
       default ->
           overrides(callback, "afterCommit") || overrides(callback, "processResourceAfterCommit");
     };
