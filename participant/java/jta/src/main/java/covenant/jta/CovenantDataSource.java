@@ -74,6 +74,12 @@ public final class CovenantDataSource implements DataSource {
         transaction == null ? own(new Seat()) : within(transaction, new Seat()));
   }
 
+  /** Whether a call asks a connection for its data source. It answers that even when closed. */
+  static boolean isAskedFor(String method, Object[] arguments) {
+    return (method.equals("unwrap") || method.equals("isWrapperFor"))
+        && arguments[0] == CovenantDataSource.class;
+  }
+
   void noteAnnouncement(long nanos) {
     if (nanos < NEAR_NANOS && !isNear) {
       isNear = true;

@@ -107,6 +107,9 @@ final class Guard implements InvocationHandler {
         default -> describe();
       };
     }
+    if (CovenantDataSource.isAskedFor(name, arguments)) {
+      return name.equals("unwrap") ? handle.source : Boolean.TRUE;
+    }
     if (isConnection() && name.equals("close")) {
       handle.seat.isClosed = true;
       handle.close();

@@ -87,6 +87,9 @@ final class LocalConnection implements InvocationHandler {
         default -> "a connection to " + source.name();
       };
     }
+    if (CovenantDataSource.isAskedFor(name, arguments)) {
+      return name.equals("unwrap") ? source : Boolean.TRUE;
+    }
     try {
       return switch (name) {
         case "close" -> close();

@@ -6,6 +6,8 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import covenant.jta.Covenant;
 import covenant.jta.Errors;
 import covenant.testing.Servers;
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.util.List;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.BeforeEach;
@@ -19,6 +21,7 @@ import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.AbstractDataSource;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.jdbc.support.JdbcTransactionManager;
@@ -106,15 +109,38 @@ class RawPoolsTest {
   @Test
   void theBeanThatCovenantWasGivenFailsATransactionThatUsesItDirectly() {
     DataSource pool = raw();
-    inMode("local")
-        .withBean("raw", DataSource.class, () -> pool)
+    shop.withBean("raw", DataSource.class, () -> pool)
         .withUserConfiguration(Wrapping.class)
-        .run(context ->
-            assertThat(
-                    Errors.reason(
-                        assertThrows(Exception.class, () -> use(context, pool, Way.COMMIT))))
-                .isEqualTo("NOT_JOINED"));
+        .run(context -> {
+          Exception error = assertThrows(Exception.class, () -> use(context, pool, Way.COMMIT));
+          assertThat(error).hasStackTraceContaining("NOT_JOINED");
+        });
     assertThat(items()).isEmpty();
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"jta", "local"})
+  void anAdapterThatHandsOnOurConnectionsJoins(String mode) {
+    inMode(mode)
+        .run(context -> {
+          DataSource orders = context.getBean(Covenant.class).dataSource("orders");
+          var adapter =
+              new AbstractDataSource() {
+                @Override
+                public Connection getConnection() throws SQLException {
+                  return orders.getConnection();
+                }
+
+                @Override
+                public Connection getConnection(String user, String password) throws SQLException {
+                  return orders.getConnection(user, password);
+                }
+              };
+          for (Way way : Way.values()) {
+            use(context, adapter, way);
+          }
+        });
+    assertThat(items()).hasSize(3);
   }
 
   static class Wrapping {

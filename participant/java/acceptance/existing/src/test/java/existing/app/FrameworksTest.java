@@ -75,7 +75,7 @@ class FrameworksTest extends OnTwoDatabases {
   }
 
   @Test
-  void aCallbackThatFailsAfterTheCommitReachesNobody() {
+  void theCallerGetsTheErrorOfACallbackAfterTheCommit() {
     TransactionSynchronization failing =
         new TransactionSynchronization() {
           @Override
@@ -83,10 +83,13 @@ class FrameworksTest extends OnTwoDatabases {
             throw new NoClassDefFoundError("a/cache/Client");
           }
         };
-    inMethod(() -> {
-      TransactionSynchronizationManager.registerSynchronization(failing);
-      addTo(Way.JPA);
-    });
+    assertThrows(
+        NoClassDefFoundError.class,
+        () ->
+            inMethod(() -> {
+              TransactionSynchronizationManager.registerSynchronization(failing);
+              addTo(Way.JPA);
+            }));
     assertThat(rows()).containsExactly(1L, 2L);
   }
 

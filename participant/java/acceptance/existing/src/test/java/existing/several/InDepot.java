@@ -36,6 +36,7 @@ import org.springframework.transaction.support.TransactionTemplate;
 @TestPropertySource(
     properties = {
       "covenant.endpoint=${COVENANT_ENDPOINT}",
+      "covenant.mode=local",
       "covenant.beans.orders=firstPool",
       "covenant.beans.stock=secondPool",
       "covenant.outside=replica"

@@ -1,13 +1,17 @@
 package covenant.spring.core;
 
+import covenant.jta.CovenantDataSource;
 import covenant.jta.CovenantTransaction;
+import java.sql.SQLException;
 import java.util.Collections;
 import java.util.List;
 import java.util.Set;
 import java.util.WeakHashMap;
 import javax.sql.DataSource;
+import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
+import org.springframework.jdbc.datasource.SingleConnectionDataSource;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
@@ -61,6 +65,19 @@ public record RawPools(CovenantTransaction transaction) implements TransactionSy
     return true;
   }
 
+  /** Whether it only hands on a connection of Covenant's, or one that the application had. */
+  private static boolean isView(DataSource source) {
+    try {
+      return (source instanceof SingleConnectionDataSource single && single.getUrl() == null)
+          || (TransactionSynchronizationManager.getResource(source)
+                  instanceof ConnectionHolder holder
+              && holder.getConnectionHandle() != null
+              && holder.getConnection().isWrapperFor(CovenantDataSource.class));
+    } catch (SQLException e) {
+      return false;
+    }
+  }
+
   /** It comes before the callbacks that take their connections off the thread. */
   @Override
   public int getOrder() {
@@ -74,7 +91,8 @@ public record RawPools(CovenantTransaction transaction) implements TransactionSy
       if (transaction != null
           && key instanceof DataSource pool
           && !isAllowed(pool)
-          && !hasBegun(pool)) {
+          && !hasBegun(pool)
+          && !isView(pool)) {
         String why =
             "the transaction has used a %s that is not Covenant's, so those statements took effect"
                 + " by themselves; make that pool a bean, and name it with covenant.beans.NAME or"
