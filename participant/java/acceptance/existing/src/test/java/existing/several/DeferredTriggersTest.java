@@ -1,9 +1,11 @@
 package existing.several;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import covenant.testing.Servers;
 import java.util.List;
+import java.util.function.Function;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -54,17 +56,20 @@ class DeferredTriggersTest extends InDepot {
     assertThat(takeSeen()).containsExactly("a:", "a:", "b:north");
   }
 
+  /** The server does not tell which of the two methods has written the trigger's row. */
   @Test
-  void aTenantThatIsChosenAfterTheWriteReachesItsTrigger() {
+  void aTenantThatIsChosenAfterTheWritesOfTwoMethodsIsRefused() {
     var late = List.of("INSERT INTO later.b DEFAULT VALUES", "SET LOCAL depot.tenant = 'south'");
-    Runnable methods =
-        () -> {
-          method("lazy", WRITING, () -> jdbc("lazy").execute("UPDATE crate SET n = 1"));
-          method("lazy", WRITING, () -> late.forEach(jdbc("lazy")::execute));
-        };
-    methods.run();
-    assertThat(takeSeen()).containsExactly("b:south");
-    method("second", WRITING, methods);
+    Function<List<String>, Runnable> methods =
+        statements ->
+            () -> {
+              method("lazy", WRITING, () -> jdbc("lazy").execute("UPDATE crate SET n = 1"));
+              method("lazy", WRITING, () -> statements.forEach(jdbc("lazy")::execute));
+            };
+    assertThatThrownBy(() -> method("second", WRITING, methods.apply(late)))
+        .hasMessageContaining("OTHER_SETTINGS");
+    assertThat(takeSeen()).isEmpty();
+    method("second", WRITING, methods.apply(List.of(late.get(1), late.get(0))));
     assertThat(takeSeen()).containsExactly("b:south");
   }
 }
