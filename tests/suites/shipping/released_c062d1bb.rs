@@ -8,7 +8,7 @@ use covenant_tests::etcd;
 use covenant_tests::prelude::*;
 
 use super::released::{clock_after, unpack};
-use super::released_losses::{load, order, start};
+use super::released_losses::{load, order};
 
 const FIXTURE: &str = "c062d1bb";
 
@@ -23,7 +23,9 @@ async fn hours_between_backups(coordinator: &Server) -> Result<f64> {
 #[tokio::test]
 async fn a_directory_knows_when_the_next_site_backup_is_due() -> Result<()> {
     let fixture = unpack(FIXTURE)?;
-    let (coordinator, _clock) = start(fixture.path(), "alone", 1, &[]).await?;
+    let (clock, _) = clock_after(fixture.path(), 1)?;
+    let launch = Launch::coordinator(&fixture.path().join("alone"))?.watched()?;
+    let coordinator = clock.governs(launch).start().await?;
     assert_eq!(hours_between_backups(&coordinator).await?, 5.0);
     Ok(())
 }
@@ -36,7 +38,8 @@ async fn a_log_in_postgres_opens_whole_and_takes_the_next_order() -> Result<()> 
     let dump = read_to_string(fixture.path().join("site-log.sql"))?;
     log.session().await?.run(&dump).await?;
     let (clock, _) = clock_after(fixture.path(), 1)?;
-    let launch = Launch::coordinator(&fixture.path().join("today"))?.argument(format!("--log={}", log.url()));
+    let launch = Launch::coordinator(&fixture.path().join("today"))?.watched()?;
+    let launch = launch.argument(format!("--log={}", log.url()));
     let coordinator = clock.governs(databases.iter().fold(launch, Launch::with_database));
     let coordinator = coordinator.start().await?;
     // A log from a dump may be a clone, so an operator must accept it.
