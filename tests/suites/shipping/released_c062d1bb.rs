@@ -53,7 +53,12 @@ async fn a_log_in_postgres_opens_whole_and_takes_the_next_order() -> Result<()> 
     etcd::owner(&[coordinator.launch()]).await?;
 
     assert_eq!(hours_between_backups(&coordinator).await?, 7.0);
-    eventually(async || coordinator.json(0, "status").await?.has("joined=2 needs=[]")).await?;
+    eventually(async || {
+        let status = coordinator.json(1, "status").await?;
+        status.row("needs", "code=NO_STANDBY")?;
+        status.has("joined=2 total_needs=1")
+    })
+    .await?;
     for key in ["first", "second"] {
         let shown = coordinator.exits(0, &format!("tx show --key {key}")).await?;
         shown.prints(&["COMMITTED"])?;
