@@ -36,7 +36,7 @@ pools: dict[str, Any] = {
     else ConnectionPool(ORDERS_URL, min_size=2, max_size=POOL_SIZE, open=True),
     "stock": sqlalchemy.create_engine(STOCK_URL, pool_size=POOL_SIZE, connect_args=CLEAR_TEXT),
 }
-covenant = Covenant(os.environ["COVENANT_ENDPOINT"], pools, keys_in="orders", connection_settings=SETTINGS)
+covenant = Covenant(os.environ["COVENANT_ENDPOINT"], pools, keys_in="orders", connection_settings=SETTINGS or "separate")
 services = httpx.Client(transport=Transport(), timeout=WAIT_TIMEOUT_S)
 plain = httpx.Client(trust_env=False, timeout=WAIT_TIMEOUT_S)
 

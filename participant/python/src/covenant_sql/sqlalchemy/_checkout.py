@@ -14,8 +14,6 @@ from ._engines import GIVEN, wait
 from ._seats import Seating
 from ._statements import MAY_HAVE_TABLE_LOCKS, Trace
 
-_READ_ONLY = "postgresql_readonly"
-
 
 class Checkout:
     def __init__(self, engine: Engine) -> None:
@@ -63,10 +61,9 @@ class Checkout:
         why = f"the transaction has begun in {self._given.name} with another isolation level, access mode or other option"
         return Misuse("OTHER_OPTIONS", f"{why}; set them on the engine, or before the transaction's first statement there")
 
-    def asks_more_than(self, lender: "Checkout") -> bool:
-        """Whether its options would not hold on the connection of another."""
-        has_other_level = "isolation_level" in self._options and self.level() not in ("AUTOCOMMIT", lender.level())
-        return has_other_level or bool(self._options.get(_READ_ONLY) and not lender._options.get(_READ_ONLY))
+    def is_read_only(self) -> bool:
+        """Whether PostgreSQL is to refuse its writes."""
+        return bool(self._options.get("postgresql_readonly"))
 
     def level(self) -> str:
         """Its isolation level."""

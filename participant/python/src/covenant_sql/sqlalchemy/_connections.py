@@ -258,7 +258,9 @@ class Router(Checkout):
         finally:
             self._is_lent = bool(lease) and any(one.lease is lease for one in list(core.branches.values()))
         assert isinstance(branch.lease, PoolLease)
-        if self.asks_more_than(branch.lease.lender):
+        lender = branch.lease.lender
+        has_other_level = "isolation_level" in self._options and self.level() not in ("AUTOCOMMIT", lender.level())
+        if has_other_level or (self.is_read_only() and not lender.is_read_only()):
             raise core.state.fail(self._options_too_late())
         if self._is_enclosing and not self._is_lent:
             raise core.state.fail(began_earlier(f"the test's connection to {name}"))
