@@ -211,7 +211,11 @@ func (b *branch) beforeCommit(ctx context.Context) *Error {
 		maps.Copy(mixed, wanted[name].changesTo(atCommit))
 	}
 	if len(mixed) > 0 {
-		return newError(ErrMisuse, "OTHER_SETTINGS", "the rows of a deferred trigger in %s had several values of %s, so nothing was committed; use one tenant in each transaction", b.name, strings.Join(slices.Sorted(maps.Keys(mixed)), ", "))
+		unless := ""
+		if d.canTell != "true" {
+			unless = ". If it has no such trigger, let PUBLIC read pg_catalog, and set track_counts"
+		}
+		return newError(ErrMisuse, "OTHER_SETTINGS", "the rows of a deferred trigger in %s had several values of %s, so nothing was committed; use one tenant in each transaction%s", b.name, strings.Join(slices.Sorted(maps.Keys(mixed)), ", "), unless)
 	}
 	for len(named) > 0 {
 		next := wanted[named[0]]

@@ -7,6 +7,7 @@ import json
 import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from socketserver import ThreadingMixIn
 from typing import Any
 from wsgiref.simple_server import WSGIServer, make_server
@@ -61,7 +62,7 @@ def take(tx: Transaction, step: dict[str, Any]) -> None:
             play(tx, step)
     elif "parallel" in step:
         with ThreadPoolExecutor(len(step["parallel"]) or 1) as threads:
-            calls = [threads.submit(play_here, {"steps": [call]}) for call in step["parallel"]]
+            calls = [threads.submit(copy_context().run, play_here, {"steps": [call]}) for call in step["parallel"]]
             play(tx, step)
         for call in calls:
             call.result()

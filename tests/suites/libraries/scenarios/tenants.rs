@@ -73,9 +73,12 @@ pub(super) async fn only_a_program_that_changes_a_setting_pays(stage: &mut Stage
     })
     .await?;
     // One that does needs no right on the catalogs either.
-    let script = sessions(Script::default(), &[&[RED, LOOK], &[BLUE, LOOK]]);
+    let script = sessions(Script::default(), &[&[RED, LOOK], &[RED, LOOK]]);
     service.run(&script).is("committed").await?;
-    has_seen(&orders, &["look blue", "look red"]).await?;
+    // Without them, any write may have a deferred trigger.
+    let script = sessions(Script::default(), &[&[RED, LOOK], &[BLUE, LOOK]]);
+    service.run(&script).fails_with("let PUBLIC read").await?;
+    has_seen(&orders, &["look red", "look red"]).await?;
     orders.admin(&format!("GRANT {catalogs} TO PUBLIC")).await?;
 
     // The library takes no snapshot before the application has chosen its level.

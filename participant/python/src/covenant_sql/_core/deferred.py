@@ -137,7 +137,10 @@ class DeferredChecks:
         mixed.update(name for one in unnamed for name in difference(one, at_commit))
         if mixed:
             why = f"the rows of a deferred trigger in {self._branch.name} had several values of {', '.join(sorted(mixed))}"
-            raise Misuse("OTHER_SETTINGS", f"{why}, so nothing was committed; use one tenant in each transaction")
+            unless = (
+                "" if self._can_tell else ". If it has no such trigger, let PUBLIC read pg_catalog, and set track_counts"
+            )
+            raise Misuse("OTHER_SETTINGS", f"{why}, so nothing was committed; use one tenant in each transaction{unless}")
         while wanted:
             settings = next(iter(wanted.values()))
             # The server keeps the order of the triggers in one statement.

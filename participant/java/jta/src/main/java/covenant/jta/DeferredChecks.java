@@ -202,8 +202,12 @@ final class DeferredChecks {
     if (!mixed.isEmpty()) {
       String why =
           "the rows of a deferred trigger in %s had several values of %s; use one tenant in each transaction";
+      String unless =
+          canTell
+              ? ""
+              : ". If it has no such trigger, let PUBLIC read pg_catalog, and set track_counts";
       throw new TransactionAbortedException(
-          "OTHER_SETTINGS", why.formatted(branch.name, String.join(", ", mixed)));
+          "OTHER_SETTINGS", why.formatted(branch.name, String.join(", ", mixed)) + unless);
     }
     // The server keeps the order of the triggers in one statement.
     Map<Map<String, String>, String> groups = new LinkedHashMap<>();
