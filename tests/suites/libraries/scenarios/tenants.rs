@@ -77,7 +77,8 @@ pub(super) async fn only_a_program_that_changes_a_setting_pays(stage: &mut Stage
     service.run(&script).is("committed").await?;
     // Without them, any write may have a deferred trigger.
     let script = sessions(Script::default(), &[&[RED, LOOK], &[BLUE, LOOK]]);
-    service.run(&script).fails_with("let PUBLIC read").await?;
+    let answer = service.run(&script).is("failed").await?;
+    contains(&answer.to_string(), &["OTHER_SETTINGS", "let PUBLIC read"])?;
     has_seen(&orders, &["look red", "look red"]).await?;
     orders.admin(&format!("GRANT {catalogs} TO PUBLIC")).await?;
 
