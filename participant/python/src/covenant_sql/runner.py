@@ -20,7 +20,7 @@ from ._core.opening import LOCK_TIMEOUT_S as LOCK_TIMEOUT_S
 from ._core.opening import TIMEOUT_S as TIMEOUT_S
 from ._core.setup import Setup
 from ._core.state import COMMITTED
-from .errors import Aborted, AlreadyDone, Conflict, Error, Misuse, SetupError, Unknown, effect_of
+from .errors import Aborted, AlreadyDone, Conflict, Error, Misuse, Unknown, effect_of
 from .transaction import AsyncTransaction, BaseTransaction, Transaction, _of_block
 
 CALL_TIMEOUT_S = 10.0
@@ -62,12 +62,8 @@ class _Base(Generic[Tx]):
         keys_in: str | None = None,
         credentials: Credentials | None = None,
         call_timeout: float = CALL_TIMEOUT_S,
-        connection_settings: str = "separate",
     ) -> None:
-        if connection_settings not in ("separate", "shared"):
-            raise SetupError("BAD_ARGUMENT", f'connection_settings is {connection_settings!r}; give "separate" or "shared"')
         self._setup = Setup(coordinator, databases, keys_in, credentials, call_timeout, self._io.is_async)
-        self._setup.shares_settings = connection_settings == "shared"
 
     def transaction(
         self,

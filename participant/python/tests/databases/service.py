@@ -25,7 +25,7 @@ WAIT_TIMEOUT_S = 60
 POOL_SIZE = 16
 OUTCOMES: dict[type, str] = {Unknown: "unknown", Heuristic: "heuristic", Deadlock: "deadlock"}
 
-SETTINGS, ORDERS_URL = os.getenv("CONNECTION_SETTINGS"), os.environ["ORDERS_URL"]
+ORDERS_URL = os.environ["ORDERS_URL"]
 STOCK_URL = os.environ["STOCK_URL"].replace("mysql:", "mysql+pymysql:", 1).replace("postgres:", "postgresql+psycopg:", 1)
 
 # Scenarios read the connections, and PyMySQL would take the TLS that MariaDB offers by itself from 11.4 on.
@@ -33,11 +33,11 @@ CLEAR_TEXT = {"ssl_disabled": True} if STOCK_URL.startswith("mysql") else {}
 # Only an engine has sessions.
 pools: dict[str, Any] = {
     "orders": sqlalchemy.create_engine(ORDERS_URL.replace("postgres:", "postgresql+psycopg:"))
-    if SETTINGS
+    if os.getenv("HAS_SESSIONS")
     else ConnectionPool(ORDERS_URL, min_size=2, max_size=POOL_SIZE, open=True),
     "stock": sqlalchemy.create_engine(STOCK_URL, pool_size=POOL_SIZE, connect_args=CLEAR_TEXT),
 }
-covenant = Covenant(os.environ["COVENANT_ENDPOINT"], pools, keys_in="orders", connection_settings=SETTINGS or "separate")
+covenant = Covenant(os.environ["COVENANT_ENDPOINT"], pools, keys_in="orders")
 services = httpx.Client(transport=Transport(), timeout=WAIT_TIMEOUT_S)
 plain = httpx.Client(trust_env=False, timeout=WAIT_TIMEOUT_S)
 

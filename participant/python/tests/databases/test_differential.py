@@ -13,9 +13,8 @@ from covenant_sql.sqlalchemy import manage
 from .django_shop import setup  # noqa: F401
 from .orm import MODELS, application
 from .programs import DjangoRun, SessionRun
-from .shop import BOTH, COORDINATOR, SEED, engine_url, sql
-from .tenant_programs import CHOICES, LOOK, SCHEMA, programs, result_of
-from .tenants import Aliases, Sessions
+from .shop import BOTH, COORDINATOR, engine_url, sql
+from .tenants import BOOKS, GRANTS, TENANTS, Aliases, Sessions, is_refused, result_of
 from .test_django import added_alias, closed_connections  # noqa: F401
 from .test_orm_escapes import engines_of
 from .test_orm_random import RUNS, dice  # noqa: F401
@@ -81,55 +80,50 @@ def test_sqlalchemy_with_two_databases(dice, kind):
     assert 2 in saved
 
 
+@pytest.fixture
+def books():
+    sql("orders", f"{BOOKS}; {GRANTS}")
+    yield
+    sql("orders", "DROP SCHEMA books CASCADE; " + GRANTS.replace("GRANT", "REVOKE").replace(" TO ", " FROM "))
+
+
 @pytest.mark.parametrize(
     ("database", "hook"),
     [(name, hook) for name in BOTH for hook in Sessions.HOOKS if name == "orders" or "local" not in hook],
 )
-def test_sqlalchemy_with_tenants(dice, database, hook):
-    options = {"poolclass": NullPool} if hook == "connect" else {}
-    ours, plain = (Sessions(create_engine(engine_url(database), **options), database, hook) for _ in range(2))
-    covenant = manage(Covenant(COORDINATOR, {database: ours.engine}, keys_in=database))
-    for run in range(RUNS // 10):
-        program, block = Sessions.program(dice), covenant.transaction(key=f"run {run}" if run % 2 else None)
-        assert ours.run(program, block) == plain.run(program, nullcontext()), repr(program)
+def test_sqlalchemy_with_tenants(dice, books, database, hook):
+    refusals = []
+    for run in range(RUNS // 2):
+        plain = Sessions(
+            create_engine(engine_url(database), **({"poolclass": NullPool} if hook == "connect" else {})), database, hook
+        )
+        program = plain.program(dice, is_uniform := run % 2 == 0)
+        # A full pool has the held connections, and one for the branch.
+        size = {"pool_size": program[0] - 1, "max_overflow": dice.choice([0, 5]), "pool_timeout": 5}
+        ours = Sessions(
+            create_engine(engine_url(database), **({"poolclass": NullPool} if hook == "connect" else size)), database, hook
+        )
+        covenant = manage(Covenant(COORDINATOR, {database: ours.engine}, keys_in=database))
+        block = covenant.transaction(key=f"run {run}" if dice.random() < 0.3 else None)
+        refusals.append(is_refused(result_of(ours, program, block), result_of(plain, program, nullcontext()), program))
+        assert not (refusals[-1] and is_uniform), repr(program)
+    assert refusals.count(False) >= RUNS // 4
 
 
 @pytest.mark.parametrize("backend", ["plain", "django-tenants", "django-tenants that sets once"])
-def test_django_with_tenants(dice, backend):
+def test_django_with_tenants(dice, books, backend):
     engines = f"{__package__}.django_shop.tenant_backend", "django_tenants.postgresql_backend"
+    refusals = []
     with (
         modify_settings(INSTALLED_APPS={"append": "django.contrib.contenttypes"}),
         override_settings(TENANT_LIMIT_SET_CALLS="once" in backend),
         nullcontext("default") if backend == "plain" else added_alias("ours", "default", ENGINE=engines[0]) as ours,
         nullcontext("plain") if backend == "plain" else added_alias("theirs", "plain", ENGINE=engines[1]) as plain,
     ):
-        for _ in range(RUNS // 3):
-            program = Aliases.program(dice)
-            assert Aliases(ours, "stock", outside).run(program) == Aliases(plain, "plain_stock", nullcontext).run(program)
-
-
-@pytest.mark.parametrize("kind", ["no hook", "django"])
-@pytest.mark.parametrize("harmless", [LOOK, "SET LOCAL work_mem TO DEFAULT"])
-def test_a_statement_that_changes_no_setting_gives_no_trigger_a_later_tenant(kind, harmless):
-    first, second = (("INSERT INTO books.a VALUES (1)", ()), ("INSERT INTO books.b VALUES (2)", ()))
-    program = kind, False, [[first], [first, (harmless, ())], [*CHOICES[2], second]]
-    sql("orders", SCHEMA)
-    try:
-        assert result_of(program, True)[2] == ["a 1 app", "a 1 app", "b 2 app red"]
-    finally:
-        sql("orders", "DROP SCHEMA books CASCADE")
-
-
-def test_a_deferred_trigger_gets_the_settings_of_its_rows_or_nothing_commits():
-    sql("orders", SCHEMA)
-    try:
-        results = [(one, result_of(one, False), result_of(one, True)) for one in programs(SEED, 6 * RUNS)]
-    finally:
-        sql("orders", "DROP SCHEMA books CASCADE")
-    for program, right, ours in results:
-        assert right[0] is None, program
-        assert ours in (right, ["OTHER_SETTINGS", right[1], []]), program
-        # Only a trigger whose rows have several settings cannot get them.
-        seen = {(line[0], line[4:]) for line in right[2]}
-        assert ours == right or len(seen) > len(dict(seen)), program
-    assert len(results) / 2 < sum(ours == right for _, right, ours in results) < len(results)
+        for run in range(RUNS):
+            usual, leader = dice.choice(list(TENANTS)), dice.choice(["first", "second"])
+            program = Aliases.program(dice, list(TENANTS) if run % 2 else [usual]), usual, leader
+            right = result_of(Aliases(plain, "plain_stock", nullcontext), *program)
+            refusals.append(is_refused(result_of(Aliases(ours, "stock", outside), *program), right, program))
+            assert run % 2 or not refusals[-1], repr(program)
+    assert any(refusals)

@@ -1,28 +1,31 @@
-"""A statement has the settings of its own connection. test_differential.py tries random programs."""
+"""A statement has the settings of its own connection, or is refused. test_differential.py tries random programs."""
 
 import asyncio
 import io
 import math
 import os
 from contextlib import nullcontext, suppress
+from contextvars import ContextVar
 from urllib.parse import urlsplit
 
 import pytest
 from django.db import DatabaseError, connections, transaction
-from django.test import override_settings
 from sqlalchemy import MetaData, Table, column, create_engine, event, select, text
 from sqlalchemy.ext.asyncio import async_sessionmaker
 from sqlalchemy.orm import Session, sessionmaker
 
-from covenant_sql import Aborted, AsyncCovenant, Covenant, Misuse, SetupError, outside
+from covenant_sql import Aborted, AsyncCovenant, Covenant, Misuse, SetupError, outside, reason_of
 from covenant_sql._core.settings import Server
 from covenant_sql.sqlalchemy import manage, transaction_of
 
 from .django_shop import setup  # noqa: F401
 from .orm import Cancelled, application, async_engines, place, url_for
 from .shop import COORDINATOR, by_url, insert, items, sql
+from .tenants import WRITE
+from .test_differential import books  # noqa: F401
 from .test_django import added_alias, closed_connections  # noqa: F401
 
+# ruff: noqa: F811
 VISIBLE = text("SELECT tenant FROM tenants.note")
 
 
@@ -45,6 +48,10 @@ def become(on, tenant):
     on.execute(text("SELECT tenants.become(:tenant)"), {"tenant": tenant})
 
 
+def refused(*parts):
+    return pytest.raises(Misuse, match=".*".join(["OTHER_SETTINGS", *parts]))
+
+
 def listening(engine):
     make = sessionmaker(engine)
     event.listen(make, "after_begin", lambda session, _, on: become(on, session.info["of"]))
@@ -52,34 +59,88 @@ def listening(engine):
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
-def test_a_policy_follows_its_session_also_in_a_stream(notes, driver):
+def test_a_stream_gets_no_rows_of_another_tenant(notes, driver):
     engine = create_engine(url_for(driver), pool_size=1, max_overflow=0, pool_timeout=5)
-    with manage(Covenant(COORDINATOR, {"orders": engine})).transaction():
-        red, blue, nobody = (Session(engine) for _ in range(3))
-        become(red, "red")
-        become(blue, "blue")
+    with refused(), manage(Covenant(COORDINATOR, {"orders": engine})).transaction():
+        red, blue = Session(engine), Session(engine)
+        red.execute(text("SET LOCAL shop.owner = 'red'"))
         rows = red.scalars(VISIBLE, execution_options={"yield_per": 1})
-        assert [(one, blue.scalar(VISIBLE), nobody.scalar(VISIBLE)) for one in rows] == [("red", "blue", None)] * 2
-        red.commit()
-        assert red.scalar(VISIBLE) is None
+        blue.execute(text("SET LOCAL shop.owner = 'blue'"))
+        assert list(rows) == ["red", "red"]
     engine.dispose()
 
 
 @pytest.mark.parametrize("driver", ["asyncpg", "psycopg"])
-def test_tasks_keep_their_tenants(notes, driver):
-    async def main():
+@pytest.mark.parametrize("hook", ["after_begin", "checkout"])
+def test_tasks_share_one_tenant(notes, driver, hook):
+    chosen = ContextVar("tenant")
+
+    def choose(connection, *_):
+        connection.cursor().execute(f"SET shop.owner = '{chosen.get()}'")
+        connection.commit()
+
+    async def main(tenants):
         engine = async_engines(driver)["orders"]
-        make = async_sessionmaker(engine, sync_session_class=listening(None).class_)
+        make = async_sessionmaker(engine, sync_session_class=listening(None).class_ if hook == "after_begin" else Session)
+        if hook == "checkout":
+            event.listen(engine.sync_engine, hook, choose)
 
         async def look(tenant):
+            chosen.set(tenant)
             async with make(info={"of": tenant}) as session:
-                return {await session.scalar(VISIBLE) for _ in range(3)}
+                for _ in range(3):
+                    assert await session.scalar(VISIBLE) == tenant
 
-        async with manage(AsyncCovenant(COORDINATOR, {"orders": engine})).transaction():
-            assert await asyncio.gather(look("red"), look("blue")) == [{"red"}, {"blue"}]
-        await engine.dispose()
+        try:
+            async with manage(AsyncCovenant(COORDINATOR, {"orders": engine})).transaction():
+                for error in await asyncio.gather(*map(look, tenants), return_exceptions=True):
+                    assert error is None or reason_of(error) == "OTHER_SETTINGS", repr(error)
+        finally:
+            await engine.dispose()
 
-    asyncio.run(main())
+    asyncio.run(main(["red"] * 3))
+    with refused():
+        asyncio.run(main(["red", "blue"]))
+
+
+@pytest.mark.parametrize(
+    ("database", "first", "second", "said"),
+    [
+        ("orders", "SET LOCAL app.tenant = 'red'", "SET LOCAL app.tenant = 'blue'", "app.tenant is 'blue', .* had 'red'"),
+        ("orders", "SET LOCAL search_path = red", "SELECT 1", "search_path is 'red', but its connection has the default"),
+        ("orders", "SELECT 1", "SET ROLE pg_read_all_stats", "role is 'pg_read_all_stats', .* had the default"),
+        ("orders", "SELECT tenants.become('red')", "SELECT 1", "shop.owner is 'red'"),
+        ("orders", "SELECT ok FROM tenants.become('red') ok", "SELECT tenants.become('blue')", "shop.owner is 'red'"),
+        ("stock", "SET @tenant = 'red'", "SELECT @tenant := 'blue'", "@tenant is 'red'"),
+        ("stock", "USE other", "SELECT 1", "database is 'other', but its connection has 'stock'"),
+    ],
+)
+def test_the_error_names_the_setting_both_values_and_the_cure(notes, database, first, second, said):
+    with application(pool_size=2) as app, refused(said, "a transaction for each tenant"), app.covenant.transaction():
+        for statement in (first, second):
+            with Session(app.engines[database]) as session, session.begin():
+                session.connection().exec_driver_sql(statement)
+                session.execute(text("SELECT 2"))
+
+
+def test_a_setting_that_is_made_on_the_drivers_connection_is_found(notes):
+    with application() as app, refused("shop.owner is 'red'"), app.covenant.transaction():
+        first, second = (Session(app.engines["orders"]) for _ in range(2))
+        first.connection().connection.driver_connection.execute("SET LOCAL shop.owner = 'red'")
+        second.scalar(VISIBLE)
+
+
+@pytest.mark.parametrize("has_trigger", [False, True])
+def test_a_reset_after_a_commit_is_refused_only_for_a_deferred_trigger(books, has_trigger):
+    with application() as app, refused("deferred triggers") if has_trigger else nullcontext(), app.covenant.transaction():
+        for _ in range(2):
+            with app.engines["orders"].connect() as connection:
+                connection.execute(text("SET search_path = books"))
+                connection.execute(text(WRITE if has_trigger else "INSERT INTO seen VALUES ('x')"))
+                connection.commit()
+                connection.execute(text("RESET search_path"))
+                connection.commit()
+    assert sql("orders", "SELECT count(*) FROM books.seen") == [(0 if has_trigger else 2,)]
 
 
 @pytest.mark.parametrize("step", ["block", "key", "aborted child"])
@@ -99,7 +160,7 @@ def test_what_the_transactions_own_connection_sets_holds_for_all(notes):
         own, engine = tx.connection("orders"), app.engines["orders"]
         own.execute("SET LOCAL shop.owner = 'red'")
         own.execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
-        assert listening(engine)(info={"of": "blue"}).scalar(VISIBLE) == "blue"
+        assert Session(engine).scalar(VISIBLE) == "red"
         assert own.execute(VISIBLE.text).fetchone() == ("red",)
         for undoing in (tx.nested, own.transaction):
             with suppress(Cancelled), undoing():
@@ -107,6 +168,8 @@ def test_what_the_transactions_own_connection_sets_holds_for_all(notes):
                 own.execute("SELECT 1")
                 raise Cancelled
             assert (Session(engine).scalar(VISIBLE), own.execute(VISIBLE.text).fetchone()) == ("red", ("red",))
+        own.execute("SET LOCAL shop.owner = 'blue'")
+        assert Session(engine).scalar(VISIBLE) == "blue"
 
 
 def test_a_session_translates_schemas_anew_after_its_commit():
@@ -146,41 +209,74 @@ def test_sessions_and_connections_that_set_nothing_ask_for_no_setting(monkeypatc
     assert items() == [[1, 2], [1, 2]]
 
 
-def test_a_hook_that_sets_only_for_a_tenant_is_not_taken_for_a_counter(notes):
+def test_sessions_that_set_the_same_ask_for_no_setting(notes, monkeypatch):
+    monkeypatch.delattr(Server, "read")
+    with application() as app, app.covenant.transaction():
+        for _ in range(3):
+            with Session(app.engines["orders"]) as session, session.begin():
+                session.execute(text("SELECT set_config(:name, :value, true)"), {"name": "shop.owner", "value": "red"})
+                assert session.scalar(VISIBLE) == "red"
+
+
+def test_a_counter_and_a_tracer_need_no_reading_and_no_further_connection(monkeypatch):
+    monkeypatch.delattr(Server, "read")
+    engine, out = create_engine(url_for("psycopg2"), pool_size=1, max_overflow=0, pool_timeout=5), {}
+
+    def checked_out(connection, record, _):
+        assert id(connection) not in out
+        out[id(connection)] = record.info["began"] = 1
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT 1")
+        connection.rollback()
+
+    event.listen(engine, "checkout", checked_out)
+    event.listen(engine, "checkin", lambda connection, record: (out.pop(id(connection)), record.info.pop("began")))
+    with manage(Covenant(COORDINATOR, {"orders": engine})).transaction():
+        sessions = [Session(engine) for _ in range(3)]
+        for item in range(6):
+            sessions[item % 3].execute(text(f"INSERT INTO item (id) VALUES ({item})"))
+            sessions[item % 3].commit()
+    for session in sessions:
+        session.close()
+    assert (items(), out, engine.pool.checkedin()) == ([list(range(6)), []], {}, 1)
+    engine.dispose()
+
+
+def test_a_hook_that_remembers_its_tenant_leaves_no_other_in_the_pool(notes):
     with application() as app:
-        engine, tenant = app.engines["orders"], None
+        engine, tenant = app.engines["orders"], "red"
 
         def choose(connection, record, _):
-            if tenant and record.info.get("tenant") != tenant:
+            if record.info.get("tenant") != tenant:
                 record.info["tenant"] = tenant
                 connection.execute(f"SET shop.owner = '{tenant}'")
                 connection.commit()
 
+        def look():
+            with Session(engine) as session:
+                assert session.scalar(VISIBLE) == tenant
+
         event.listen(engine, "checkout", choose)
-        with app.covenant.transaction():
-            for tenant in (None, None, "red", "red", "blue"):
-                with Session(engine) as session:
-                    assert session.scalar(VISIBLE) == tenant
+        with refused("'blue'.*'red'"), app.covenant.transaction():
+            for tenant in ("red", "red", "blue"):  # noqa: B007
+                look()
+        for tenant in ("blue", "red"):  # noqa: B007
+            look()
+        with app.covenant.transaction(key="k"):
+            tenant = "blue"
+            look()
+        for tenant in ("red", "blue"):  # noqa: B007
+            look()
 
 
-@pytest.mark.parametrize("has_earlier", [False, True])
-@pytest.mark.parametrize(
-    ("database", "choice", "look"),
-    [
-        ("orders", "SELECT tenants.become(:tenant)", VISIBLE.text),
-        ("orders", "SELECT ok FROM tenants.become(:tenant) ok", VISIBLE.text),
-        ("stock", "SELECT @tenant := :tenant", "SELECT @tenant"),
-    ],
-)
-def test_a_setter_is_followed_wherever_it_is_in_a_statement(notes, has_earlier, database, choice, look):
-    with application() as app, app.covenant.transaction():
-        earlier, red, blue = (Session(app.engines[database]) for _ in range(3))
-        if has_earlier:
-            earlier.execute(text("SELECT 1"))
-        for session, tenant in ((red, "red"), (blue, "blue")):
-            session.execute(text(choice), {"tenant": tenant})
-        assert [session.scalar(text(look)) for session in (red, blue)] == ["red", "blue"]
-        assert not has_earlier or earlier.scalar(text(look)) is None
+def test_a_held_connection_keeps_its_lasting_setting_after_a_block(notes):
+    with application(pool_size=2) as app, app.engines["orders"].connect() as one, app.engines["orders"].connect() as two:
+        with suppress(Cancelled), app.covenant.transaction():
+            for connection in (one, two):
+                connection.execute(text("SET shop.owner = 'red'"))
+                connection.commit()
+            raise Cancelled
+        assert [connection.scalar(VISIBLE) for connection in (one, two)] == ["red", "red"]
 
 
 def test_another_database_is_refused():
@@ -240,27 +336,16 @@ def test_djangos_outside_runs_what_allows_no_transaction(notes, is_pooled):
     assert sql("orders", "SELECT count(*) FROM pg_indexes WHERE schemaname = 'tenants'") == [(2 - is_pooled,)]
 
 
-@pytest.mark.parametrize(("choice", "later"), [("separate", None), ("shared", "red")])
-def test_a_local_setting_holds_for_the_block_by_choice(notes, choice, later):
-    engine = create_engine(url_for("psycopg"))
-    with (
-        manage(Covenant(COORDINATOR, {"orders": engine}, connection_settings=choice)).transaction(),
-        Session(engine) as session,
-    ):
+def test_a_local_setting_ends_with_the_commit_of_its_connection(notes):
+    with application() as app, refused("shop.owner is 'red'"), app.covenant.transaction():
+        session = Session(app.engines["orders"])
         session.execute(text("SET LOCAL shop.owner = 'red'"))
-        for _ in range(2):
-            session.commit()
-            assert session.scalar(VISIBLE) == later
-    engine.dispose()
-    with (
-        override_settings(COVENANT={"COORDINATOR": COORDINATOR, "CONNECTION_SETTINGS": choice}),
-        transaction.atomic("stock"),
-    ):
+        session.commit()
+        session.scalar(VISIBLE)
+    with refused("shop.owner is 'red'"), transaction.atomic("stock"):
         with transaction.atomic():
             on_default("SET LOCAL shop.owner = 'red'")
-            with outside():
-                assert on_default(f"SELECT ({VISIBLE.text} LIMIT 1)") == (None if choice == "shared" else "red")
-        assert [on_default(f"SELECT ({VISIBLE.text} LIMIT 1)") for _ in range(2)] == [later] * 2
+        on_default(VISIBLE.text)
 
 
 def test_a_listener_that_sets_the_tenant_does_so_again_after_a_commit(notes):
@@ -350,7 +435,6 @@ def test_a_deferred_trigger_sees_the_tenant_of_its_write_also_in_django(notes):
         for statement in work:
             session.execute(text(statement))
         session.commit()
-        assert session.scalar(VISIBLE) is None
     with transaction.atomic("stock"), transaction.atomic():
         for statement in work:
             connections["default"].cursor().execute(statement)

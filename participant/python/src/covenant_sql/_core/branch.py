@@ -82,6 +82,8 @@ class Branch(BranchErrors):
         """Lets one thread at a time use a blocking connection for asyncio."""
         self.open_blocks: set[object] = set()
         """The driver's savepoints, pipelines and copies that were entered, and whose exit has not run."""
+        self.driver_savepoints: dict[int, int] = {}
+        """The `tick` of each that is open, by the id of its object."""
         self._failures = failures
         self._users: dict[object, object] = {}
         """The thread or task of each call that is running."""
@@ -190,6 +192,11 @@ class Branch(BranchErrors):
     def saw_rollback(self) -> None:
         """Learns of a rollback to a savepoint, which may undo the announcement."""
 
+    def undone(self, time: int, is_expected: bool = True) -> None:
+        """Learns of a rollback that is no statement of the application, to a savepoint with that `tick`."""
+        if self.lease and self.lease.seats:
+            self.lease.seats.undo(time, lambda change: is_expected and not change.is_set_up)
+
     def _wanted(self) -> Announcement:
         return Announcement(self.state.is_coordinated, min(self.state.until, self.state.lock_timeout) < math.inf)
 
@@ -247,56 +254,35 @@ class Branch(BranchErrors):
         await self.before(query, values)
 
     async def before_savepoint(self) -> None:
-        """Notes pending notifications and settings. It must run before a child's savepoint is set or ended."""
+        """Notes pending notifications. It must run before a child's savepoint is set or ended."""
         if self.notifications:
             await self.notifications.note()
-        if self.lease:
-            await self.lease.settle()
 
     def can_ask(self) -> bool:
         """Whether the server would answer a query now."""
         return not isinstance(self.driver, PostgresDriver) or self.driver.status() is Status.IN_TRANSACTION
 
-    def reads_freely(self) -> bool:
-        """Whether `read_settings` would leave the snapshot as it is."""
-        return True
-
-    async def is_locking_early(self) -> bool:
-        """Whether LOCK has run before the only snapshot. A query now would hide later commits to the locked tables."""
-        return False
-
     async def run_own(self, sql: str) -> Answer:
         """Runs a statement that does not count as the application's."""
         return await self.driver.run(sql)
 
-    @contextmanager
-    def _about_settings(self) -> Iterator[None]:
-        try:
-            yield
-        except self.driver.errors as error:
-            is_lost = self.driver.is_closed()
-            raise self.state.fail(
-                self.database_error(str(error)) if is_lost else other_settings(self.name, error)
-            ) from error
+    async def read_catalog(self, server: Server) -> None:
+        """As `Server.read_catalog`. A failure fails the transaction."""
+        await server.read_catalog(self.ask_about_settings)
 
     async def read_settings(self, server: Server) -> Settings:
         """Reads the session's settings. A failure fails the transaction."""
-        await self._wait_while(lambda: self.is_reserved)
-        with self._about_settings():
-            return await server.read(self.run_own)
+        return await server.read(self.ask_about_settings)
 
     async def ask_about_settings(self, sql: str) -> Answer:
-        """Runs a query about settings, which needs the transaction's snapshot. A failure fails the transaction."""
-        with self._about_settings():
+        """Runs a query about settings, which takes the transaction's snapshot. A failure fails the transaction."""
+        await self._wait_while(lambda: self.is_reserved)
+        self.expect("SELECT")
+        try:
             return await self.run_own(sql)
-
-    async def run_triggers(self, names: str) -> None:
-        """Runs deferred triggers of PostgreSQL now, and raises what the commit would."""
-
-    async def write_settings(self, server: Server, settings: Settings, is_local: bool = True) -> None:
-        """Writes settings of the session. A failure fails the transaction."""
-        with self._about_settings():
-            await server.write(self.run_own, settings, is_local)
+        except self.driver.errors as error:
+            unread = other_settings(self.name, f"the settings could not be compared ({error})")
+            raise self.state.fail(self.database_error(str(error)) if self.driver.is_closed() else unread) from error
 
     async def make_ready(self) -> None:
         """Announces the branch before a statement, or waits for the thread or task that does."""
@@ -443,7 +429,6 @@ class Branch(BranchErrors):
             self.cut()
         try:
             if self.is_open and not self.is_cut:
-                await lease.settle()
                 await self.roll_back_open()
             if undo and self.may_be_prepared and not self.is_cut:
                 await self.roll_back_prepared()

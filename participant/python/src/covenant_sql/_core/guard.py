@@ -13,7 +13,7 @@ from covenant_client.waiting import block, in_thread
 from .._drivers import is_a, settled, unwrapped
 from ..errors import Aborted
 from .branch import Branch
-from .scope import Scope
+from .scope import Scope, tick
 
 _BLOCKING_METHODS = frozenset(
     "execute executemany callproc nextset fetchone fetchmany fetchall scroll ping close".split()  # noqa: SIM905
@@ -83,6 +83,12 @@ class Guarded:
             if name in ("__enter__", "__exit__") and self._branch.notifications and not self._branch.is_async:
                 block(self._branch.notifications.note())
             values = arguments[1] if len(arguments) == 2 else arguments[1:]
+            if (
+                is_ending
+                and (time := self._branch.driver_savepoints.pop(id(self._target), 0))
+                and (query or name == "rollback")
+            ):
+                self._branch.undone(time)
             if name in _ENDING_METHODS:
                 raise self._branch.refuse(f"{name}(), which would end the transaction,")
             if name in _STATEMENT_METHODS and self._branch.is_async:
@@ -163,10 +169,9 @@ class Guarded:
                 self._branch.after()
         elif name == "transaction":
             self._branch.saw_savepoint()
+            self._branch.driver_savepoints[id(result)] = tick()
         if name in ("__exit__", "__aexit__", "rollback") and not hasattr(self._target, "execute"):
             self._branch.saw_rollback()
-            if self._branch.lease:
-                self._branch.lease.undone(is_by_driver=True)
         is_data = name.startswith(("fetch", "__next", "__anext")) or (
             name in ("__enter__", "__aenter__") and unwrapped(result) is not unwrapped(self._target)
         )

@@ -34,7 +34,7 @@ from .setup import Setup
 from .state import COMMITTED, PREPARED, ROLLED_BACK, UNKNOWN, log
 from .steps import clean_up, run_steps
 from .work import Work
-from .writers import only_writer, refuse_notifications, settle_checks
+from .writers import check_settings, only_writer, refuse_notifications
 
 MAX_FLUSHES = 100
 """How often sessions are flushed while their listeners add more. SQLAlchemy's own commit has the same bound."""
@@ -245,7 +245,7 @@ class Core(Adding):
                 raise half_batch
         if work.events and not (work.operations or work.numbers or branches or self._child or self.has_key):
             raise Misuse("NO_BRANCH", "the transaction has events and nothing else; use a database or a participant in it")
-        await settle_checks(self, io, branches)
+        await check_settings(self, io, branches)
         is_only_sql = not (work.operations or work.events or self._has_called or self._child)
         if self.state.is_test:
             await self._commit_in_test(io, branches, is_only_sql)

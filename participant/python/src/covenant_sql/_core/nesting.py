@@ -56,8 +56,8 @@ class Nesting:
     async def _end_on(self, branch: Branch, keep: bool) -> None:
         await branch.before_savepoint()
         await branch.end_child(self.scope.depth, keep)
-        if branch.lease and not keep:
-            branch.lease.undone()
+        if not keep:
+            branch.undone(self.scope.began_at)
 
     def _parent(self) -> Scope:
         parent = self._state.scope_of(self._handle)

@@ -50,7 +50,6 @@ class Opening:
             if seconds is not None and not (isinstance(seconds, Real) and seconds >= MIN_TIMEOUT_S):
                 raise Misuse("BAD_ARGUMENT", f"the {what} is {seconds!r}; give at least {MIN_TIMEOUT_S}, in seconds")
         self.setup, self.state = setup, State(id, lock_timeout or math.inf, setup.deadlock_of)
-        self.state.shares_settings = setup.shares_settings
         self.branches: dict[str, Branch] = {}
         self.members: list[Member] = []
         self.recorded: Recorded | None = None

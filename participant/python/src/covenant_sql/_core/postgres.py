@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 
 from .._drivers import Commit, PostgresDriver, Status, as_text, filled
@@ -15,8 +15,7 @@ from .branch import Announcement, Branch, Claim, key_in_use
 from .formats import label_of
 from .inquiry import TICKET
 from .notifications import ADVICE
-from .settings import Server, Settings
-from .statements import ending_in, first_word, is_repeatable
+from .statements import ending_in, first_word
 
 _CONFLICTS = ("40001", "40P01", "55P03")
 _CANCELLED, _IN_FAILED_TRANSACTION, _NO_SUCH_OBJECT = "57014", "25P02", "42704"
@@ -91,14 +90,12 @@ class PostgresBranch(Branch):
     """The application_name that shows that a rollback to an older savepoint has undone the announcement."""
     _has_late_timeouts = False
     """A rollback to an older savepoint may undo the announced timeouts, and no application_name would show that."""
-    _has_lock = _has_open_flag = _has_savepoint = _is_exposed = False
+    _has_open_flag = _has_savepoint = _is_exposed = False
     _is_open_flag_late = False
     """The open flag followed a savepoint, so a rollback may undo it. To set an earlier flag again would hide a COMMIT."""
     has_snapshot = False
     _claim_wait: float | None = None
     """The lock timeout that `open` has set for the claim of a key, or None if it has set none."""
-    _early: tuple[str, ...] | None = ()
-    """The statements before the snapshot, if a new transaction could repeat them all. Otherwise it is None."""
     is_blank = True
     attestations: Attestations | None = None
     """It is set only in the service that began the transaction, because a called service's branches are not attested."""
@@ -161,12 +158,7 @@ class PostgresBranch(Branch):
     def expect(self, query: object, values: object = None) -> None:
         if not self.has_snapshot:
             text = "" if query is None else self.driver.text_of(query)
-            if (word := first_word(text)) == "SET" and values and self._early is not None:
-                # The statement itself reports a wrong value.
-                with suppress(Exception):
-                    text = self.driver.with_values(query, values)
-            self.has_snapshot, self._has_lock = word in QUERIES, self._has_lock or word == "LOCK"
-            self._early = (*self._early, text) if self._early is not None and is_repeatable(text) else None
+            self.has_snapshot = (word := first_word(text)) in QUERIES
             self.is_blank &= word in _AT_SAVEPOINTS and ";" not in text
 
     def expose(self) -> None:
@@ -174,7 +166,7 @@ class PostgresBranch(Branch):
         self._is_exposed = self.is_touched = True
 
     def saw_savepoint(self) -> None:
-        self._has_savepoint, self.is_touched, self._early = True, True, None
+        self._has_savepoint = self.is_touched = True
 
     async def check_late_open_flag(self) -> None:
         if self._is_open_flag_late:
@@ -240,35 +232,6 @@ class PostgresBranch(Branch):
     async def _before_own_query(self) -> None:
         self.expect("SELECT")
         await self.catch_up()
-
-    async def is_locking_early(self) -> bool:
-        if self.has_snapshot or not self._has_lock:
-            return False
-        with self._own():
-            return not as_text((await self.driver.show(["transaction_isolation"]))[0]).startswith("read ")
-
-    def reads_freely(self) -> bool:
-        return self.has_snapshot or self._early is not None
-
-    async def read_settings(self, server: Server) -> Settings:
-        found = await super().read_settings(server)
-        # A new begin must lose no write, even one that went past the library.
-        if self.has_snapshot or self._early is None or await self.may_have_written():
-            self.expect("SELECT")
-            return found
-        # The application may still choose its level or lock a table, so the transaction begins again without a snapshot.
-        with self._own():
-            await self.driver.run("ROLLBACK AND CHAIN")
-            if self.notifications:
-                await self.notifications.trace()
-            for text in self._early:
-                await self.driver.run(text)
-        self._has_open_flag, self._announced = False, Announcement()
-        return found
-
-    async def write_settings(self, server: Server, settings: Settings, is_local: bool = True) -> None:
-        self.expect("SELECT")
-        await super().write_settings(server, settings, is_local)
 
     async def claim(self, key: str, lock_timeout: float) -> str | None:
         self.has_written = True
@@ -364,9 +327,6 @@ class PostgresBranch(Branch):
             self.may_be_prepared = False
         self.is_reader = True
         return True
-
-    async def run_triggers(self, names: str) -> None:
-        await self._run_at_savepoint(f"SET CONSTRAINTS {names} IMMEDIATE")
 
     async def check_commit(self) -> None:
         await self._run_at_savepoint("SET CONSTRAINTS ALL IMMEDIATE")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextvars import ContextVar
-from itertools import pairwise
+from itertools import count, pairwise
 
 from covenant.v1.database_pb2 import Tree, TreeNode
 
@@ -19,6 +19,9 @@ MAX_OMITTED = 2**32 - 1
 ENTERED: ContextVar[tuple[Scope, ...]] = ContextVar("covenant_children", default=())
 """The children whose blocks enclose this thread or task, outermost first. They may be of several transactions."""
 
+tick = count(1).__next__
+"""Gives a number that is greater than all earlier ones."""
+
 
 class Scope:
     """The root of a service's part of a transaction, or one of its local children."""
@@ -26,6 +29,7 @@ class Scope:
     def __init__(self, parent: Scope | None = None, name: str = "") -> None:
         self.parent, self.name = parent, _cut(name)
         self.depth: int = parent.depth + 1 if parent else 0
+        self.began_at = tick()
         self.is_committed = self.is_aborted = False
         self.failure: Error | None = None
         """Why this child cannot commit. The failure ends with the child's abort, and does not reach its parent."""

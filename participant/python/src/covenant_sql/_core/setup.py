@@ -63,7 +63,7 @@ def _check_type(what: str, given: object, kind: type, wanted: str) -> None:
 class Setup:
     """The arguments of `Covenant`, checked."""
 
-    shares_settings = has_warned = False
+    has_warned = False
 
     def __init__(
         self,

@@ -32,6 +32,8 @@ class Lease:
     """The connection has run MySQL's LOCK TABLES, so the branch is an ordinary transaction."""
     writes = 0
     """How many statements of SQLAlchemy may have written."""
+    seats: Any = None
+    """Its `Sharing`, if the application may take it for several connections or transactions."""
 
     def __init__(self, raw: Any) -> None:
         if not (driver := driver_of(raw)):
@@ -49,19 +51,6 @@ class Lease:
 
     async def before(self, query: object, values: object) -> None:
         """Comes before a statement that does not pass the framework which has lent the connection."""
-
-    def has_checks(self) -> bool:
-        """Whether deferred triggers may need other settings than the connection has."""
-        return False
-
-    async def before_commit(self) -> None:
-        """Gives deferred triggers the settings of the statements that caused them."""
-
-    async def settle(self) -> None:
-        """Comes before the library sets or ends a child's savepoint, or rolls back."""
-
-    def undone(self, is_by_driver: bool = False) -> None:
-        """Follows a child's abort, or what may have been the driver's own rollback to a savepoint."""
 
     async def give_back(self, is_clean: bool) -> None:
         """Returns the connection. One that is not clean has been closed, so that its pool replaces it."""

@@ -73,9 +73,6 @@ class Member:
 class State:
     """Whether a transaction may still be used. Its branches and its calls share it."""
 
-    shares_settings = False
-    """All connections of a block have the same settings, so the library does nothing about them."""
-
     def __init__(self, id: str, lock_timeout: float, ask: Callable[[Waiter, str], Awaitable[Deadlock | None]]) -> None:
         self.id, self.lock, self._ask = id, threading.RLock(), ask
         self.lock_timeout = lock_timeout

@@ -51,12 +51,9 @@ def controls_transaction(text: str) -> bool:
     return any(first.lower() in ("savepoint", "release", "rollback", "set", "begin", "start") for first in firsts)
 
 
-def is_repeatable(text: str) -> bool:
-    """Whether a text for PostgreSQL has no values, and leaves nothing that a new begin could not get again."""
-    are_plain = (
-        words[0].lower() in ("set", "reset", "show", "savepoint") and "%" not in words for words in _statements(text, _TOKEN)
-    )
-    return bool(text) and all(are_plain) and "%%" not in text
+def statements_in(text: str) -> Iterator[list[str]]:
+    """The tokens of each statement in a text for PostgreSQL, in upper case and without comments."""
+    return _statements(text, _TOKEN)
 
 
 def first_word(text: str) -> str:

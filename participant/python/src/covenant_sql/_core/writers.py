@@ -10,9 +10,9 @@ from .notifications import ADVICE
 from .opening import Opening
 
 
-async def settle_checks(core: Opening, io: Waiter, branches: list[Branch]) -> None:
-    """Gives deferred triggers the settings of the statements that caused them."""
-    if due := {one: one.lease for one in branches if one.lease and one.lease.has_checks()}:
+async def check_settings(core: Opening, io: Waiter, branches: list[Branch]) -> None:
+    """Refuses a commit that would give deferred triggers the settings of other work."""
+    if due := {one: one.lease.seats for one in branches if one.lease and one.lease.seats and one.lease.seats.has_checks()}:
         await core.steps(io, list(due), lambda branch: due[branch].before_commit())
 
 

@@ -211,10 +211,6 @@ class PostgresDriver(Driver):
     async def restore(self) -> None:
         """Undoes what `begin` and `run_outside` did to the driver. The transaction has ended."""
 
-    def with_values(self, query: Any, values: Any) -> str:
-        """The text that is sent for a statement, if the driver puts its values into that."""
-        return self.text_of(query)
-
     def saw(self, error: BaseException | None) -> None:
         """Learns how a statement of the application has ended, if the driver does not tell the session's state."""
 

@@ -98,10 +98,6 @@ class Psycopg(PostgresDriver):
         severity, routine = said.severity_nonlocalized or "", said.source_function or ""
         return Report(error.sqlstate or "", message, severity, routine, said.context or "")
 
-    def with_values(self, query: Any, values: Any) -> str:
-        kind = psycopg.AsyncClientCursor if self.is_async else psycopg.ClientCursor
-        return str(kind(self.raw).mogrify(query, values))
-
     def text_of(self, query: Any) -> str:
         if isinstance(query, Composable):
             return query.as_string(self.raw)

@@ -107,9 +107,6 @@ class Psycopg2(PostgresDriver):
         message = said.message_primary or str(error)
         return Report(error.pgcode or "", message, said.severity_nonlocalized or "", said.source_function or "")
 
-    def with_values(self, query: Any, values: Any) -> str:
-        return self.text_of(Cursor(self.raw).mogrify(query, values))
-
     def text_of(self, query: Any) -> str:
         if isinstance(query, Composable):
             return query.as_string(self.raw)

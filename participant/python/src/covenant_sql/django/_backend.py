@@ -21,7 +21,7 @@ from covenant_client.waiting import block
 
 from .._core.branch import Branch
 from .._core.mysql import AGENT_TABLES
-from .._core.settings import Effect, Server
+from .._core.settings import Server
 from .._drivers import MysqlDriver
 from .._versions import check
 from ..errors import Aborted, marked
@@ -102,9 +102,7 @@ class CovenantMixin(_Base):
         note_alias(self.alias, settings_dict)
         before = set(vars(self))
         self.covenant_server = _server_of(self.alias, self.vendor)
-        self.effects: set[Effect] = set()
-        """What the application's own statements may have done to the settings of its connection."""
-        self.tenant_notes = Notes(self.covenant_server, self.effects)
+        self.tenant_notes = Notes(self.covenant_server)
         self.slot, self.atomic_blocks, self._thread = slot_here(), _Blocks(self), threading.get_ident()
         self.may_have_table_locks = False
         """Its connection has run a statement such as MySQL's LOCK TABLES, whose locks outlast a commit."""
@@ -242,8 +240,7 @@ class CovenantMixin(_Base):
         try:
             with self.aside():
                 super().connect()
-            self.effects.clear()
-            self.tenant_notes = Notes(self.covenant_server, self.effects)
+            self.tenant_notes = Notes(self.covenant_server)
             self.watch_driver()
             if self.stand_in:
                 self.stand_in.connected()

@@ -10,8 +10,8 @@ import functools
 import re
 import sys
 from collections.abc import Callable
-from contextlib import AbstractContextManager, closing, nullcontext, suppress
-from typing import Any
+from contextlib import closing, nullcontext, suppress
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from django.core.signals import request_started
@@ -23,7 +23,8 @@ from covenant_client.waiting import BLOCKING, block
 from .._core.current import AFTER_ENTER, AROUND_OUTSIDE, Entry, enclosing
 from .._core.locked import may_lock_tables
 from .._core.mysql import MysqlBranch
-from .._core.settings import Effect
+from .._core.scanning import Scan
+from .._core.scope import tick
 from .._core.setup import Setup
 from .._core.state import log
 from .._core.statements import implicit_commit_in
@@ -110,79 +111,73 @@ def _statement(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **name
     wrapper = cursor.db
     if wrapper.vendor == "mysql" and may_lock_tables(sql):
         wrapper.may_have_table_locks = True
-    thread_tx, effect = _thread_tx_for(wrapper, sql), _effect_of(wrapper, sql, arguments[1] if len(arguments) > 1 else None)
+    thread_tx, sent = _thread_tx_for(wrapper, sql), _scanned(wrapper, sql, arguments)
     if not thread_tx:
-        return _as_original(wrapper, sql, effect, lambda: send(cursor, *arguments, **named))
+        return _as_original(wrapper, sql, sent, lambda: send(cursor, *arguments, **named))
     try:
         wrapper.validate_no_broken_transaction()
-    except DjangoError:
-        _refused(thread_tx, wrapper, effect)
-        raise
-    try:
-        return _in_thread_tx(thread_tx, cursor, sql, effect, lambda on: send(on, *arguments, **named))
+        return _in_thread_tx(thread_tx, cursor, sql, sent, lambda on: send(on, *arguments, **named))
     except DjangoError as error:
-        _refused(thread_tx, wrapper, effect)
+        if wrapper.branch and (thread_tx.core.state.failure or wrapper.needs_rollback):
+            wrapper.branch.lease.seat.refused(sent.found)
         if thread_tx.core.state.follows_part:
             marked(error, reason_of(error), "partial")
         raise
 
 
-def _refused(thread_tx: ThreadTransaction, wrapper: Any, effect: Effect) -> None:
-    if effect is Effect.LASTING and not wrapper.is_making_cursor:
-        thread_tx.choices.forget(wrapper)
+class _Sent(NamedTuple):
+    text: str
+    values: Any
+    found: Scan
 
 
-def _effect_of(wrapper: Any, sql: object, values: object) -> Effect:
+def _scanned(wrapper: Any, sql: object, arguments: tuple[Any, ...]) -> _Sent:
     if not hasattr(wrapper, "takes_part") or wrapper.is_aside:
-        return Effect.NONE
+        return _Sent("", None, Scan())
     # psycopg's composed statements are the usual way to put a name into SET.
-    text = sql.as_string(wrapper.connection) if hasattr(sql, "as_string") else sql
-    effect: Effect = wrapper.covenant_server.learn(text, values) if isinstance(text, str) else Effect.HIDDEN
+    text = (
+        sql.as_string(wrapper.connection) if hasattr(sql, "as_string") else str(sql or f"CALL {next(iter(arguments), '')}()")
+    )
+    sent = _Sent(text, values := arguments[1] if len(arguments) > 1 else None, wrapper.covenant_server.scan(text, values))
     # A backend repeats its own settings, on another connection and after a rollback.
-    if effect and not wrapper.is_making_cursor:
-        wrapper.tenant_notes.add(str(text), effect)
-    return effect
+    if not wrapper.is_making_cursor:
+        wrapper.tenant_notes.add(sent.found)
+    return sent
 
 
-def _as_original(wrapper: Any, sql: object, effect: Effect, send: Callable[[], Any]) -> Any:
-    return stand_in.run(sql, effect, send) if (stand_in := getattr(wrapper, "stand_in", None)) else send()
+def _as_original(wrapper: Any, sql: object, sent: _Sent, send: Callable[[], Any]) -> Any:
+    return stand_in.run(sql, sent.found, send) if (stand_in := getattr(wrapper, "stand_in", None)) else send()
 
 
-def _in_thread_tx(thread_tx: ThreadTransaction, cursor: Any, sql: object, effect: Effect, send: Callable[[Any], Any]) -> Any:
+def _in_thread_tx(thread_tx: ThreadTransaction, cursor: Any, sql: object, sent: _Sent, send: Callable[[Any], Any]) -> Any:
     wrapper = cursor.db
     # MySQL commits before DDL, and `flush` and migrations count on that.
     keyword = implicit_commit_in(sql) if wrapper.vendor == "mysql" else ""
     if is_aside := thread_tx.is_only(wrapper) and bool(keyword or (isinstance(sql, str) and _COMMIT.fullmatch(sql))):
         if keyword and isinstance(wrapper.branch, MysqlBranch):
             with wrapper.branch.trying():
-                return _in_branch(thread_tx, cursor, sql, effect, send)
+                return _in_branch(thread_tx, cursor, sql, sent, send)
         thread_tx.commit_part(transaction_for_block(), is_change=keyword not in ("", "LOCK", "UNLOCK"))
     elif is_named(cursor):
         is_idle = not (thread_tx.has_block(wrapper.alias) or wrapper.branch or thread_tx.is_enclosed)
         is_aside = is_idle and not (_is_write(sql) or _LOCKS.search(str(sql)))
         set_hold(cursor, is_aside)
     if not is_aside:
-        return _in_branch(thread_tx, cursor, sql, effect, send)
+        return _in_branch(thread_tx, cursor, sql, sent, send)
     with wrapper.aside():
-        return _as_original(wrapper, sql, effect, lambda: send(cursor))
+        return _as_original(wrapper, sql, sent, lambda: send(cursor))
 
 
-def _in_branch(thread_tx: ThreadTransaction, cursor: Any, sql: object, effect: Effect, send: Callable[[Any], Any]) -> Any:
+def _in_branch(thread_tx: ThreadTransaction, cursor: Any, sql: object, sent: _Sent, send: Callable[[Any], Any]) -> Any:
     wrapper = cursor.db
     is_write, is_alone = _is_write(sql), not thread_tx.has_block(wrapper.alias)
     if is_write:
         thread_tx.check_write(wrapper)
     with django_errors():
         joined = CursorWrapper(_Joined(cursor.cursor, thread_tx.join(wrapper), is_alone), wrapper)
-
-        def watched() -> Any:
-            with _following_settings(thread_tx, wrapper, sql, effect):
-                return send(joined)
-
-        result = _as_original(wrapper, sql, effect, watched)
-    if branch := wrapper.branch:
-        branch.lease.checks.ran(branch.lease.turn, is_write)
-        branch.lease.turn = object() if is_alone else branch.lease.turn
+        result = _as_original(
+            wrapper, sql, sent, lambda: _compared(thread_tx, wrapper, sent, is_alone, lambda: send(joined))
+        )
     if is_write or _CALL.match(str(sql)):
         thread_tx.note_change(wrapper.alias)
     if is_alone and is_named(cursor):
@@ -190,17 +185,27 @@ def _in_branch(thread_tx: ThreadTransaction, cursor: Any, sql: object, effect: E
     return result
 
 
-def _following_settings(
-    thread_tx: ThreadTransaction, wrapper: Any, sql: object, effect: Effect
-) -> AbstractContextManager[None]:
-    branch = wrapper.branch
-    if wrapper.is_making_cursor or thread_tx.core.state.shares_settings:
-        return nullcontext()
-    if branch.lease.checks.is_stale:
-        with branch.used(branch.state.root):
-            block(branch.lease.checks.catch_up())
-    wrapper.tenant_notes.before(branch, sql, effect)
-    return thread_tx.choices.watching(wrapper, str(sql), effect) if thread_tx.must_watch(wrapper, effect) else nullcontext()
+def _compared(thread_tx: ThreadTransaction, wrapper: Any, sent: _Sent, is_alone: bool, send: Callable[[], Any]) -> Any:
+    """Sends a statement, unless it would get other settings than in Django. `is_alone` says that it would commit itself."""
+    branch, began_at = wrapper.branch, tick()
+    sharing, seat = branch.lease.seats, branch.lease.seat
+    sharing.is_alone = wrapper is thread_tx.leader
+    with branch.used(branch.state.root):
+        if not wrapper.is_making_cursor:
+            wrapper.tenant_notes.before(branch, sent.found)
+        for change in seat.lacking(sharing.in_force) if branch.can_ask() else ():
+            # The rollback of another alias has undone it.
+            branch.lease.repeat(change)
+            sharing.repeated(change)
+        block(sharing.before(seat, sent.text, sent.values, None))
+    try:
+        return send()
+    except DjangoError:
+        sharing.failed()
+        raise
+    finally:
+        if is_alone:
+            sharing.end(seat, keep=True, since=began_at)
 
 
 class _Joined:

@@ -11,9 +11,8 @@ from covenant_client.waiting import Waiter, block
 
 from .._core.branch import Branch
 from .._core.current import Entry, enclosing
-from .._core.deferred import DeferredChecks
 from .._core.locked import holds_table_locks
-from .._core.settings import is_variable
+from .._core.sharing import Change, Seat, Sharing
 from .._core.sources import Lease, Source
 from .._core.state import State
 from ..errors import Misuse
@@ -49,6 +48,8 @@ def taken(alias: str) -> Misuse:
 class AliasLease(Lease):
     """The connection of an alias, for the time of one branch."""
 
+    seats: Sharing
+
     def __init__(self, wrapper: Any) -> None:
         if wrapper.branch and not wrapper.is_in_test_case():
             raise taken(wrapper.alias)
@@ -56,8 +57,7 @@ class AliasLease(Lease):
             wrapper.close_if_health_check_failed()
         wrapper.ensure_connection()
         super().__init__(wrapper.connection)
-        self.turn = object()
-        """It stands for the transaction that the application takes the alias to be in."""
+        self.seat = Seat(wrapper.covenant_server)
         self.wrapper, self.is_enclosed, self._before = wrapper, wrapper.is_in_test_case(), wrapper.branch
         # A `Covenant`'s own block is refused under table locks.
         if (
@@ -73,19 +73,19 @@ class AliasLease(Lease):
         return super().database() or str(self.wrapper.settings_dict["NAME"] or "")
 
     def opened(self, branch: Branch) -> None:
-        self.wrapper.branch = self._branch = branch
-        self.checks = DeferredChecks(branch, self.wrapper.covenant_server)
+        self.wrapper.branch, self.seats = branch, Sharing(branch, self.seat, {})
 
-    def undone(self, is_by_driver: bool = False) -> None:
-        self.checks.undone()
-        self.wrapper.tenant_notes.undone()
+    def repeat_undone(self) -> None:
+        """Follows the rollback that another alias has asked for. In Django, what this one has committed would stay."""
+        self.seat.end(keep=False)
+        if not self.seat.server.is_mysql and self.wrapper.connection is self.raw:
+            for change in self.seat.lacking({}):
+                self.repeat(change)
 
-    def has_checks(self) -> bool:
-        return self.checks.is_due()
-
-    async def before_commit(self) -> None:
-        now = await self._branch.read_settings(self.wrapper.covenant_server)
-        await self.checks.before_commit({name: "" for name in now if is_variable(name)}, now, now)
+    def repeat(self, change: Change) -> None:
+        """Sends the statement of a change again."""
+        with self.wrapper.aside(), self.wrapper.wrap_database_errors, self.raw.cursor() as cursor:
+            cursor.execute(change.text, change.values)
 
     async def give_back(self, is_clean: bool) -> None:
         self.wrapper.branch = self._before

@@ -14,7 +14,8 @@ from django.db import Error, connections
 
 from covenant_client.waiting import BLOCKING, block
 
-from .._core.settings import Effect, Server, Settings, difference, other_settings, set_by
+from .._core.scanning import Scan
+from .._core.settings import Server, Settings, difference, other_settings
 from .._core.sources import Lease
 from .._drivers import Answer, PostgresDriver, Status
 from ._caches import without_levels
@@ -35,7 +36,7 @@ def other_connections() -> Iterator[None]:
     """Gives the aliases new connections for a block, if their own are in a transaction."""
     slot = slot_here()
     # Another connection would not see the test's rows, and its own would outlive the test.
-    if not settings.configured or slot.is_in_test_case() or not (thread_tx := slot.active()):
+    if not settings.configured or slot.is_in_test_case() or not slot.active():
         yield
         return
     own = [wrapper for wrapper in connections.all(initialized_only=True) if wrapper in slot.wrappers]
@@ -44,7 +45,7 @@ def other_connections() -> Iterator[None]:
     with ExitStack() as ending, other_slot() as inner:
         try:
             for wrapper in own:
-                if wrapper.alias in connections.settings and not thread_tx.core.state.shares_settings:
+                if wrapper.alias in connections.settings:
                     StandIn.make(wrapper)
             with without_levels():
                 yield
@@ -123,14 +124,14 @@ class StandIn:
     def _wanted(self) -> tuple[Settings, bool] | None:
         """The original's settings, if it has changed any, and whether they may be local."""
         original, notes = self._original, self._original.tenant_notes
-        if not (original.connection and notes.effects):
+        if not (original.connection and notes.kinds):
             return original.stand_in._wanted() if original.stand_in else None
-        is_local = notes.effects != {Effect.LASTING}
+        is_local = notes.kinds != {"lasting"}
         if _status(original) not in (Status.FAILED, Status.BUSY, Status.CLOSED):
             return self._read(original), is_local
-        if notes.unread - {Effect.HIDDEN}:
+        if notes.unread - {"call"}:
             way_out = "use outside() after the failed block has ended"
-            raise other_settings(original.covenant_name, "that has failed or is busy since they were changed", way_out)
+            raise other_settings(original.covenant_name, "a failed or busy block cannot be asked for its tenant", way_out)
         return (notes.known, is_local) if notes.known else None
 
     def _read(self, wrapper: Any) -> Settings:
@@ -153,12 +154,12 @@ class StandIn:
                 self._undoing = difference(wanted, own)
                 block(self._server.write(_run(self._wrapper), difference(own, wanted), is_local=False))
 
-    def run(self, sql: object, effect: Effect, send: Callable[[], Any]) -> Any:
+    def run(self, sql: object, found: Scan, send: Callable[[], Any]) -> Any:
         """Sends a statement, after the alias has joined if it is in a block."""
         wrapper = self._wrapper
         gets_transaction = self._local and _status(wrapper) is Status.IDLE
         try:
-            with self._with_local_settings(sql, effect):
+            with self._with_local_settings(sql, found):
                 return send()
         except Error as error:
             driver = Lease(wrapper.connection).driver if gets_transaction and wrapper.connection else None
@@ -175,7 +176,7 @@ class StandIn:
         # A pooler tells the driver another process than the server's.
         is_direct = block(run("SELECT pg_backend_pid()")).rows[0][0] == wrapper.connection.info.backend_pid
         if not is_direct and self._local.keys() & {"search_path", "role"}:
-            why = "it can run in no transaction, and behind a pooler a lasting setting would reach other clients"
+            why = "the tenant is local; this statement allows no transaction, and a pooler would pass a lasting one on"
             raise other_settings(self._original.covenant_name, why, "run it after the block")
         own = self._read(wrapper)
         wanted = self._local if is_direct else {}
@@ -189,10 +190,9 @@ class StandIn:
                 Lease(wrapper.connection).driver.discard()
 
     @contextmanager
-    def _with_local_settings(self, sql: object, effect: Effect) -> Iterator[None]:
+    def _with_local_settings(self, sql: object, found: Scan) -> Iterator[None]:
         wrapper, text = self._wrapper, sql if isinstance(sql, str) else ""
-        if effect is Effect.LASTING:
-            self._local = {name: value for name, value in self._local.items() if name not in set_by(text, self._local)}
+        self._local = {name: value for name, value in self._local.items() if (name, False) not in found.sets}
         if not self._local or _BEFORE_SNAPSHOT.match(text) or _status(wrapper) not in (Status.IDLE, Status.IN_TRANSACTION):
             yield
             return
@@ -213,8 +213,12 @@ class StandIn:
     def before_copy(self) -> None:
         """A COPY or a stream outlasts its call, so only a block can give it local settings."""
         if self._local and not self._wrapper.branch:
-            raise other_settings(self._original.covenant_name, "they are local", "put it in an atomic block")
-        with self._with_local_settings("", Effect.NONE):
+            raise other_settings(
+                self._original.covenant_name,
+                "the tenant is local",
+                "put the COPY in an atomic block",
+            )
+        with self._with_local_settings("", Scan()):
             pass
 
     def end(self) -> None:

@@ -23,7 +23,7 @@ class Savepoint(NamedTuple):
     writes: int
     changes: dict[str, int]
     iterators: int
-    choices: int
+    time: int
 
 
 def has_failed_in_postgres(branch: Branch) -> bool:

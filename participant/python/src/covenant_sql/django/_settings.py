@@ -26,7 +26,7 @@ NAME = "COVENANT_NAME"
 _FIRST = "covenant_first"
 """The key under which the settings of an alias keep the alias and its NAME, because a test runner changes that."""
 _LIMITS = ("TIMEOUT", "LOCK_TIMEOUT")
-_ARGUMENTS = ("CREDENTIALS", "CALL_TIMEOUT", "CONNECTION_SETTINGS")
+_ARGUMENTS = ("CREDENTIALS", "CALL_TIMEOUT")
 _OPTIONS = ("COORDINATOR", "KEYS_IN", *_ARGUMENTS, *_LIMITS)
 _recorded = Recorded()
 

@@ -22,13 +22,11 @@ from .._core.branch import Branch
 from .._core.current import Entry, enclosing
 from .._core.failures import code_of_connecting
 from .._core.lifecycle import Core
-from .._core.scope import Scope
-from .._core.settings import Effect
+from .._core.scope import Scope, tick
 from .._core.state import COMMITTED, ROLLED_BACK, Member, log
 from ..errors import Aborted, Error, Misuse, causes_of, marked
 from ..transaction import Transaction
 from ._caches import Levels
-from ._choices import Choices
 from ._iterators import Iterators
 from ._leases import AliasLease, is_elsewhere, taken
 from ._rollback_flags import RollbackFlags
@@ -127,10 +125,7 @@ class ThreadTransaction(Member):
         self.core, self._slot.thread_tx = core, self
         self._savepoints, self._children = [], [0] * core.state.innermost.depth
         self._changes = {}
-        self.choices, self._joined = (
-            Choices(),
-            [one.lease.wrapper for one in self.branches() if isinstance(one.lease, AliasLease)],
-        )
+        self._joined = [one.lease for one in self.branches() if isinstance(one.lease, AliasLease)]
         core.members.append(self)
         if not self.is_enclosed:
             # The names repeat, because pg_stat_statements keeps an entry for each.
@@ -212,18 +207,11 @@ class ThreadTransaction(Member):
         blocks = self.flags["atomic_blocks"][self.depth if self.leader else 1 : -1 if but_last else None]
         return any(alias == (one.using or DEFAULT_DB_ALIAS) for one in blocks)
 
-    def must_watch(self, wrapper: Any, effect: Effect) -> bool:
-        """Whether the server would end or undo a change of the settings at another time than it does without Covenant."""
-        if not effect or wrapper.vendor != "postgresql" or not wrapper.branch.can_ask():
-            return False
-        if wrapper is self.leader or wrapper in self.manual:
-            return any(one.owner is not wrapper for one in self._savepoints)
-        return self._has_atomic(wrapper.alias) or (effect is Effect.LASTING and bool(self.leader))
-
     def _tell_backends(self, method: str, *arguments: str, but: Any = None) -> None:
-        for wrapper in self._joined:
-            if wrapper is not but:
-                wrapper.tell_backend(method, *arguments)
+        for lease in self._joined:
+            if lease.wrapper is not but:
+                lease.wrapper.tell_backend(method, *arguments)
+            lease.wrapper.tenant_notes.undone()
 
     def note_change(self, alias: str) -> None:
         self._changes[alias] = self._changes.get(alias, 0) + 1
@@ -304,7 +292,8 @@ class ThreadTransaction(Member):
         if not self.leader:
             self.close()
         elif outcome == ROLLED_BACK and not self.manual:
-            self.choices.rolled_back(0, by=self.leader)
+            for lease in self._joined:
+                lease.repeat_undone()
 
     async def afterwards(self, io: Waiter, outcome: str) -> None:
         if not self.leader:
@@ -361,7 +350,7 @@ class ThreadTransaction(Member):
     async def opened(self, io: Waiter, branch: Branch) -> None:
         """Sets the open savepoints. They must be in order with those of children, so these are set again."""
         if isinstance(branch.lease, AliasLease):
-            self._joined.append(branch.lease.wrapper)
+            self._joined.append(branch.lease)
         for depth in range(self.core.state.innermost.depth + 1 if self._savepoints else 0):
             if depth:
                 await branch.begin_children([depth])
@@ -395,7 +384,7 @@ class ThreadTransaction(Member):
                 writes=self._writes(),
                 changes=dict(self._changes),
                 iterators=self.iterators.count,
-                choices=len(self.choices.changes),
+                time=tick(),
             )
             send(self.branches(), "SAVEPOINT", savepoint)
         self._savepoints.append(savepoint)
@@ -416,10 +405,10 @@ class ThreadTransaction(Member):
         # PostgreSQL refuses it after a failed statement. Django then rolls back to it, so the others must still have it.
         branches = sorted(self.branches(), key=has_failed_in_postgres, reverse=True)
         with django_errors():
-            send(branches, "RELEASE SAVEPOINT", self._savepoints[at := self._find(sid)])
+            send(branches, "RELEASE SAVEPOINT", savepoint := self._savepoints[at := self._find(sid)])
             del self._savepoints[at:]
-            if not (by is self.leader or by in self.manual or self._has_atomic(by.alias)):
-                self.choices.end_local(by)
+            if by.branch and not (by is self.leader or by in self.manual or self._has_atomic(by.alias)):
+                by.branch.lease.seats.end(by.branch.lease.seat, keep=True, since=savepoint.time)
 
     def roll_back_to(self, sid: str, by: Any) -> None:
         """Undoes what has followed a savepoint: statements, callbacks, events, operations and calls."""
@@ -438,9 +427,9 @@ class ThreadTransaction(Member):
                 send(self.branches(), "ROLLBACK TO SAVEPOINT", savepoint)
                 self._tell_backends("savepoint_rollback", sid, but=by)
                 for branch in self.branches():
-                    if isinstance(branch.lease, AliasLease):
-                        branch.lease.undone()
-                self.choices.rolled_back(savepoint.choices, by)
+                    # In Django, the block of one alias undoes nothing in another.
+                    is_other = isinstance(branch.lease, AliasLease) and branch.lease.wrapper is not by
+                    branch.undone(savepoint.time, is_expected=not is_other)
         self._changes = dict(savepoint.changes)
         self.rollback_flags.after_rollback()
         self.levels.forget_reads()

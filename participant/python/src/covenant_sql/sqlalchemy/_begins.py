@@ -27,12 +27,12 @@ class Begins:
         """The application takes the session's transaction to have ended."""
         root = self._session.get_transaction()
         for connection, transaction, is_own, is_from_pool in set(root._connections.values()) if root else ():
-            if isinstance(router := vars(connection)["_dbapi_connection"], Router) and not router.seating.shares_all():
+            if isinstance(router := vars(connection)["_dbapi_connection"], Router):
                 self._due[connection] = router
                 if is_own and isinstance(transaction, RootTransaction):
                     router.seating.end(keep)
                 if is_from_pool:
-                    router.check_in()
+                    router.seating.check_in()
 
     def before_use(self, root: SessionTransaction, bind: Any, options: Any) -> Any:
         """Runs the listeners if that is due, and returns the options that it has not applied."""
@@ -45,7 +45,7 @@ class Begins:
         token, router.seating.is_beginning_again = BEGINNING.set(True), True
         try:
             if is_from_pool:
-                router.seating.check_out_again()
+                router.seating.check_out()
                 usual = {**connection.engine.get_execution_options(), **getattr(self._session, "execution_options", {})}
                 if _SCHEMAS in connection.get_execution_options():
                     connection.execution_options(schema_translate_map=usual.get(_SCHEMAS))

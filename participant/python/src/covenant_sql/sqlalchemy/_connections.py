@@ -124,7 +124,7 @@ class Router(Checkout):
         elif self.seating.is_hooked() and not (user and user.is_explicit) and (core := current_core(self.dialect)):
             # The pool's listeners may choose another tenant by the time of the first statement.
             if branch := core.branches.get(name_in(core, self.dialect)):
-                self.seating.origin = self.seating.ask_hooks(branch)
+                self.seating.check_out(branch)
             elif has_room(engine):
                 self._checked_out()
 
@@ -165,7 +165,11 @@ class Router(Checkout):
         if self._own is None or self._trace or self._is_lent or self._is_closed or self._is_adopted or self.is_autocommit():
             return None
         lease = PoolLease(self, self._own)
-        if not isinstance(lease.driver, PostgresDriver) or lease.driver.status() is not Status.IDLE or self.seating.carried:
+        if (
+            not isinstance(lease.driver, PostgresDriver)
+            or lease.driver.status() is not Status.IDLE
+            or self.seating.is_carrying()
+        ):
             return None
         self.seating.give_back(self._own)
         self._core = self._branch = None
@@ -268,10 +272,12 @@ class Router(Checkout):
             if self._own is not None and not self._is_lent:
                 self.seating.carry(self._own)
             self._end_own(keep=True)
+            if not self._is_lent:
+                self.seating.note_lost(self._own)
         if self._user and self._user.is_explicit:
             self.seating.join_as_handle(branch)
         else:
-            self.seating.join(branch, self._own, self._is_lent or (is_first and not lease), is_owned, not self._user)
+            self.seating.join(branch, self._own, self._is_lent or (is_first and not lease), is_owned)
         self._core, self._branch, self._written, self._writes = core, branch, set(), 0
 
     def lend(self) -> PoolLease:
@@ -286,12 +292,9 @@ class Router(Checkout):
             self.seating.carry(self._own)
             self._own.commit()
             self._trace = Trace.NOTHING
+        self.seating.note_lost(self._own)
         self._is_lent = True
         return lease
-
-    def is_set_up(self) -> bool:
-        """Whether the connection that it has lent may have settings that another user of the pool would not get."""
-        return not self._is_closed and self.seating.may_differ(is_held=not self._user)
 
     def sharing_for(self, branch: Branch) -> Sharing | None:
         return self.seating.sharing_for(branch)
@@ -301,30 +304,26 @@ class Router(Checkout):
         if self._joined() and self._branch and isinstance(self._branch.lease, PoolLease):
             self.seating.carry(self._branch.lease.pooled)
 
-    def sit(self, branch: Branch, statement: object, values: object) -> Sharing | None:
-        return self.seating.sit(branch, None if self._is_lent else self._own, statement, values)
-
     def resume(self) -> None:
-        """Gives the branch its settings for what passes no cursor's `execute`, such as the rows of a stream."""
+        """Compares the settings for what passes no cursor's `execute`, such as the rows of a stream."""
         if self._joined() and (branch := self._branch) and not self.seating.is_seated():
-            if can_wait_here(branch.is_async):
-                with self._lease().in_turn(), branch.used(scope_in(branch.state)):
-                    self.sit(branch, "", None)
-            elif (seats := self._lease().seats) and seats.is_varied():
-                raise branch.state.fail(other_settings(branch.name, "another has run since get_raw_connection()"))
+            if not can_wait_here(branch.is_async):
+                raise branch.state.fail(other_settings(branch.name, "others have worked since get_raw_connection()"))
+            with self._lease().in_turn(), branch.used(scope_in(branch.state)):
+                self.seating.sit(branch, "", None)
 
     def take_back(self, lease: PoolLease, is_clean: bool) -> None:
         """The branch has ended."""
         self._is_lent = False
         try:
-            self.seating.give_back(self._own if is_clean else None, lease, self._is_closed)
+            self.seating.give_back(self._own if is_clean else None, lease)
         except Exception as error:
-            log.debug("closing a connection to %s, whose settings were not restored: %s", self._given.name, error)
+            log.debug("closing a connection to %s, whose settings were not repeated: %s", self._given.name, error)
             is_clean = False
         if not is_clean:
             own, self._own = self._own, None
             # Another connection would lack what the application has set on this one.
-            self._is_closed |= self._is_adopted or (self.seating.is_set_up and not self._user)
+            self._is_closed |= self._is_adopted or bool(self.seating.seat.wanted() and not self._user)
             own.invalidate()
         elif self._is_closed:
             self._release()
@@ -397,7 +396,6 @@ class Router(Checkout):
             return getattr(self._own if self._is_closed else self._exposed(), name)
         # Listeners note in `info` what they have set on a connection.
         is_noted = name in ("info", "record_info")
-        self.seating.is_set_up |= is_noted and self.seating.may_differ(is_held=True)
         if is_noted and (self._notes or self._needs_no_connection()):
             return self._notes.setdefault(name, {})
         is_own = self._is_configuring or (is_noted and self._own is not None)
@@ -466,19 +464,15 @@ class Router(Checkout):
         if self._is_in_block():
             self.discard()
             self.seating.end(keep=False)
-            self.check_in()
+        self.seating.check_in()
         self._is_closed, self._trace = True, Trace.NOTHING
         if not self._is_lent:
             self._release(transaction_reset)
 
-    def check_in(self) -> None:
-        """As `Seating.check_in`. A connection of its own gets its changes instead."""
-        if self._own is None or self._is_lent:
-            self.seating.check_in()
-
     def let_go(self, user: User) -> None:
         """Returns its idle connection, for which the claim of a key might otherwise wait in a full pool."""
         if self._user is user and not self._is_lent:
+            self.seating.note_lost(self._own)
             self._release()
 
     def invalidate(self, e: BaseException | None = None, soft: bool = False) -> None:

@@ -11,9 +11,8 @@ from typing import Any, Protocol
 from .._core.branch import Branch
 from .._core.locked import may_lock_tables
 from .._core.mysql import MysqlBranch
-from .._core.sharing import Sharing
 from .._core.statements import implicit_commit_in
-from ..errors import causes_of
+from ..errors import Error, causes_of
 from ._direct import Direct
 from ._engines import scope_in, wait
 from ._lease import PoolLease
@@ -38,8 +37,6 @@ class Routing(Protocol):
     def note(self, trace: Trace, branch: Branch | None) -> None: ...
 
     def savepoint(self, found: re.Match[str]) -> str | None: ...
-
-    def sit(self, branch: Branch, statement: object, values: object) -> Sharing | None: ...
 
     def resume(self) -> None: ...
 
@@ -78,12 +75,13 @@ class Cursor:
             statement = for_a_second_begin(statement)
         try:
             return self if statement is None else self._send("execute", statement, *arguments, **named)
-        except Exception:
-            self._router.seating.failed(statement, next(iter(arguments), None))
+        except Error:
+            self._router.seating.refused(str(statement), next(iter(arguments), None))
             raise
 
     def _send(self, method: str, *arguments: Any, **named: Any) -> Any:
         is_text = arguments and method not in ("callproc", "copy_from", "copy_to")
+        called = f"CALL {arguments[0]}()" if arguments and method == "callproc" else method
         statement = arguments[0] if is_text else named.get("query", named.get("statement", named.get("sql", "")))
         values = arguments[1] if len(arguments) > 1 else None
         is_query = self._router.dialect.name == "postgresql" and method in ("execute", "executemany")
@@ -114,7 +112,7 @@ class Cursor:
             pooled.info[MAY_HAVE_TABLE_LOCKS] = True
         if not branch:
             self._router.seating.learn(statement, values)
-        with _in_branch(self._router, branch, statement, values, method) if branch else nullcontext():
+        with _in_branch(self._router, branch, statement, values, called) if branch else nullcontext():
             self._router.note(trace_of(statement), branch)
             result = getattr(real, method)(*arguments, **named)
             if branch:
@@ -178,21 +176,21 @@ def _learn(branch: Branch, error: BaseException, is_batch: bool) -> None:
 
 @contextmanager
 def _in_branch(router: Routing, branch: Branch, statement: object, values: object, method: str) -> Iterator[None]:
-    is_batch, is_call = method == "executemany", method == "callproc"
+    """`method` is the name of the cursor's, or a statement in the place of `callproc`."""
+    is_batch = method == "executemany"
     branch.state.check()
     assert isinstance(branch.lease, PoolLease)
     with branch.lease.in_turn():
         try:
             with branch.used(scope_in(branch.state)):
-                sharing = router.sit(branch, "CALL" if is_call else statement, values)
+                router.seating.sit(branch, method if method.startswith("CALL") else statement, values)
                 wait(branch.is_async, lambda _: branch.before(statement, values))
                 try:
                     yield
                 except BaseException as error:
+                    router.seating.failed()
                     _learn(branch, error, is_batch)
                     raise
-                if sharing and sharing.has_unread():
-                    wait(branch.is_async, lambda _: sharing.read())
         except Exception:
             if branch.is_async:
                 wait(True, branch.state.find_deadlock)

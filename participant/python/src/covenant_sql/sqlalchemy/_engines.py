@@ -32,8 +32,7 @@ class Given:
     """What is known about an engine that some Covenant was given."""
 
     name: str
-    server: Server | None
-    """SQLite has no settings."""
+    server: Server
     manager: Any = None
     """The `Covenant` or `AsyncCovenant` that commits its sessions."""
 

@@ -45,7 +45,7 @@ def watched_source(name: str, engine: Any) -> EngineSource:
     """Prepares an engine that Covenant is given."""
     source = EngineSource(name, engine, functools.partial(open_session, engine))
     if engine.dialect not in GIVEN:
-        server = None if engine.dialect.name == "sqlite" else Server(engine.dialect.name in MYSQL)
+        server = Server(engine.dialect.name in MYSQL, engine.dialect.name != "sqlite", engine.url.database)
         # Its manager refers to the engine, so a strong reference from the table would keep both for ever.
         engine.dialect._covenant_given = given = Given(name, server)
         GIVEN[engine.dialect] = weakref.proxy(given)

@@ -5,17 +5,17 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Protocol
 
 from sqlalchemy.util import greenlet_spawn
 
 from .._core.branch import Branch
-from .._core.settings import Settings
 from .._core.sharing import Sharing
 from .._core.sources import Lease
+from .._core.state import COMMITTED
 from ._engines import wait
-from ._pool_hooks import DryRun
+from ._pool_hooks import Hooks
 
 
 class Lender(Protocol):
@@ -27,8 +27,6 @@ class Lender(Protocol):
 
     def database(self) -> str: ...
 
-    def is_set_up(self) -> bool: ...
-
     def sharing_for(self, branch: Branch) -> Sharing | None: ...
 
     def take_back(self, lease: PoolLease, is_clean: bool) -> None: ...
@@ -37,14 +35,8 @@ class Lender(Protocol):
 class PoolLease(Lease):
     """A router's connection, for the time of one branch."""
 
-    seats: Sharing | None = None
-    is_hooked = False
-    """The application's code runs at each checkout of its pool."""
-    dry_run: DryRun | None = None
-    spare: Any = None
-    """A copy of the pool, for its listeners to run in while the pool itself is full."""
-    usual: Settings | None = None
-    """The settings of another connection of the pool, once they were needed."""
+    seats: Sharing | None
+    hooks: Hooks | None = None
 
     def __init__(self, lender: Lender, pooled: Any) -> None:
         super().__init__(pooled.driver_connection)
@@ -62,26 +54,11 @@ class PoolLease(Lease):
         return super().database() or self.lender.database()
 
     def opened(self, branch: Branch) -> None:
-        self.seats = self.lender.sharing_for(branch)
+        self.seats, self._state = self.lender.sharing_for(branch), branch.state
 
     async def before(self, query: object, values: object) -> None:
         if self.seats:
-            await self.seats.before(self.driver.text_of(query), None, values, self.is_hooked)
-
-    def has_checks(self) -> bool:
-        return bool(self.seats and self.seats.has_checks())
-
-    async def before_commit(self) -> None:
-        if self.seats:
-            await self.seats.before_commit()
-
-    async def settle(self) -> None:
-        if self.seats:
-            await self.seats.settle()
-
-    def undone(self, is_by_driver: bool = False) -> None:
-        if self.seats:
-            self.seats.undone(is_by_driver)
+            await self.seats.before(self.seats.handle, self.driver.text_of(query), values, None)
 
     @contextmanager
     def in_turn(self) -> Iterator[None]:
@@ -99,6 +76,13 @@ class PoolLease(Lease):
             self._give_back(is_clean)
 
     def _give_back(self, is_clean: bool) -> None:
+        keeps_settings = self.seats and (self._state.outcome == COMMITTED or self.seats.handle.server.is_mysql)
+        if self.seats and keeps_settings and self.seats.is_spoiled(bool(self._state.failure)):
+            is_clean = False
+        if self.hooks and self.seats and self.seats.in_force and keeps_settings and is_clean:
+            # A listener may note there which tenant the connection has.
+            self.pooled.info.update(self.hooks.record.info)
+        elif self.hooks and not is_clean:
+            with suppress(Exception):
+                self.hooks.check_in()
         self.lender.take_back(self, is_clean)
-        if self.spare:
-            self.spare.dispose()

@@ -1,26 +1,20 @@
-"""Finds out whether the application's code runs when a pool hands out a connection, and whether that sets anything."""
+"""Runs the checkout listeners of a pool for a connection that shares a branch, and so gets none from the pool."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable
+from contextlib import nullcontext
 from typing import Any
 
 from sqlalchemy.engine import Engine
 from sqlalchemy.pool import NullPool, QueuePool
 
-_PING = re.compile(r"\s*SELECT\s+1\s*;?\s*", re.IGNORECASE)
+Sending = Callable[[Any, Any], Any]
+"""It takes a statement and its values, and gives a context manager that surrounds their sending."""
 
 
 def _applications(functions: Iterable[Any]) -> list[Any]:
-    return [
-        one for one in functions if not str(getattr(one, "__module__", "")).startswith(("sqlalchemy.", "opentelemetry."))
-    ]
-
-
-def _makers(engine: Engine) -> list[Any]:
-    return _applications([*engine.dialect.dispatch.do_connect, engine.pool._creator])
+    return [one for one in functions if not str(getattr(one, "__module__", "")).startswith("sqlalchemy.")]
 
 
 def has_hooks(engine: Engine) -> bool:
@@ -31,7 +25,7 @@ def has_hooks(engine: Engine) -> bool:
 
 def has_connect_hooks(engine: Engine) -> bool:
     """Whether it runs for each new connection, so that the pool's connections may differ."""
-    return bool(_applications(engine.pool.dispatch.connect) or _makers(engine))
+    return bool(_applications([*engine.pool.dispatch.connect, *engine.dialect.dispatch.do_connect, engine.pool._creator]))
 
 
 def has_room(engine: Engine) -> bool:
@@ -41,72 +35,75 @@ def has_room(engine: Engine) -> bool:
     return isinstance(pool, NullPool)
 
 
-class _NeedsServer(BaseException):
-    """Ends a listener that a recorder cannot serve."""
+class _Proxy:
+    """Has the class and the attributes of another object, apart from those that it is given."""
 
-
-class _Recorder:
-    """Stands for a connection, its cursors or its pool's record. It sends nothing, and takes only a ping."""
-
-    def __init__(self, real: Any, refused: list[object], **attributes: object) -> None:
-        vars(self).update(attributes, _real=real, _refused=refused)
+    def __init__(self, real: Any, **attributes: object) -> None:
+        vars(self).update(attributes, _real=real)
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:
         return self._real.__class__
 
     def __getattr__(self, name: str) -> Any:
-        if name in ("cursor", "close", "commit", "rollback"):
-            return lambda *_, **__: self
-        found = getattr(self._real, name, self._refuse)
-        if name in ("info", "closed", "autocommit") or isinstance(found, str | int | None):
-            return found
-        return self._refuse(name)
+        return getattr(self._real, name)
 
-    def _refuse(self, what: object) -> None:
-        self._refused.append(what)
-        raise _NeedsServer
+    def __iter__(self) -> Any:
+        return iter(self._real)
 
-    def execute(self, statement: object, *_: object) -> _Recorder:
-        if not (isinstance(statement, str) and _PING.fullmatch(statement)):
-            self._refuse(statement)
-        return self
-
-    def fetchone(self) -> tuple[int]:
-        return (1,)
-
-    def fetchall(self) -> list[tuple[int]]:
-        return [(1,)]
-
-    def __enter__(self) -> _Recorder:
+    def __enter__(self) -> Any:
         return self
 
     def __exit__(self, *_: object) -> None:
-        pass
+        self.close()
 
 
-class DryRun:
-    """Runs the listeners of a pool without a connection."""
+class Hooks:
+    """Hands out a branch's connection again, as a pool with only that connection would. Nothing ends its transaction."""
 
     def __init__(self, engine: Engine, pooled: Any) -> None:
-        self._pool = pool = engine.pool
-        self._refused: list[object] = _makers(engine) if isinstance(pool, NullPool) else []
-        self._connection = connection = _Recorder(pooled.dbapi_connection, self._refused)
+        self._events, self._real = engine.pool.dispatch, pooled.dbapi_connection
+        self._sending: Sending = lambda *_: nullcontext()
+        self._ending: Callable[[bool], None] = lambda keep: self._real.commit() if keep else self._real.rollback()
+        self._after = self._sending, self._ending
+        self._connection = _Proxy(
+            self._real,
+            cursor=self._cursor,
+            execute=lambda *arguments: self._cursor().execute(*arguments),
+            select_db=lambda name: self._cursor().execute(f"USE `{name.replace('`', '``')}`"),
+            commit=lambda: self._ending(True),
+            rollback=lambda: self._ending(False),
+        )
         notes = {"info": dict(pooled.info), "record_info": dict(pooled.record_info or {})}
-        self._record = _Recorder(pooled, self._refused, dbapi_connection=connection, **notes)
+        self.record = _Proxy(pooled._connection_record, dbapi_connection=self._connection, **notes)
+        """Listeners pair a checkout with its checkin through it, so it is not that of the real checkout."""
+        self._is_out = False
 
-    def sets_nothing(self) -> bool:
-        """It is False for good once they have asked for a change, because they may take that to have been made."""
-        if self._refused:
-            return False
-        pool, connection, record = self._pool, self._connection, self._record
+    def _cursor(self, *arguments: Any, **named: Any) -> Any:
+        real = self._real.cursor(*arguments, **named)
+
+        def execute(statement: Any, *values: Any, **options: Any) -> Any:
+            with self._sending(statement, next(iter(values), None)):
+                real.execute(statement, *values, **options)
+            return cursor
+
+        cursor = _Proxy(real, execute=execute, connection=self._connection)
+        return cursor
+
+    def check_out(self, sending: Sending, ending: Callable[[bool], None]) -> None:
+        """Runs the listeners for a checkin and a checkout. Each checkin has had a checkout with the same arguments."""
+        self._sending, self._ending = sending, ending
         try:
-            for listener in _applications(pool.dispatch.connect) if isinstance(pool, NullPool) else ():
-                listener(connection, record)
-            pool.dispatch.checkout(connection, record, record)
-        except (Exception, _NeedsServer) as error:
-            self._refused.append(error)
-        # A gauge counts down here.
-        with suppress(Exception, _NeedsServer):
-            pool.dispatch.checkin(connection, record)
-        return not self._refused
+            if not self._is_out and _applications(self._events.checkin):
+                self._events.checkout(self._connection, self.record, self.record)
+                self._is_out = True
+            self.check_in()
+            self._events.checkout(self._connection, self.record, self.record)
+            self._is_out = True
+        finally:
+            self._sending, self._ending = self._after
+
+    def check_in(self) -> None:
+        was_out, self._is_out = self._is_out, False
+        if was_out:
+            self._events.checkin(self._connection, self.record)
