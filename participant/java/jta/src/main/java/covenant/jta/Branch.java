@@ -67,7 +67,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   private int depth;
 
   final Told told = new Told(this);
-  final Sharing sharing = new Sharing(this);
+  final Sharing sharing;
 
   private boolean wasAutoCommit;
   private int isolationBefore = DEFAULT_ISOLATION;
@@ -81,6 +81,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     this.source = source;
     this.name = source.name();
     this.lease = lease;
+    this.sharing = new Sharing(this, source.settings);
   }
 
   /** Throws if this kind of database cannot take part in a global transaction. */
@@ -314,7 +315,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
       while (isStarted && depth < state.innermost.depth) {
         beforeSavepoint();
         run("SAVEPOINT covenant_" + ++depth);
-        sharing.savepointSet(depth, null);
+        sharing.savepoint(depth);
       }
     } catch (SQLException | RuntimeException e) {
       throw explain(e);
@@ -334,7 +335,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
       if (!keeps) {
         run("ROLLBACK TO SAVEPOINT covenant_" + child);
         savepoints.childAborted();
-        sharing.childAborted(child);
+        sharing.undo(child, change -> !change.isSetUp);
       }
       run("RELEASE SAVEPOINT covenant_" + child);
       if (!keeps) {
@@ -460,8 +461,9 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
         undoPrepared(connection());
       }
       restore();
-      sharing.end(rollsBack);
-      lease.giveBack();
+      if (!sharing.isSpoiled(rollsBack)) {
+        lease.giveBack();
+      }
     } catch (SQLException | RuntimeException e) {
       Background.LOG.log(DEBUG, "closing a connection to " + name, e);
     } finally {

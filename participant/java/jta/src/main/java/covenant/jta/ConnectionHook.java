@@ -22,35 +22,6 @@ public interface ConnectionHook {
     GUEST
   }
 
-  /** The application's code that runs when a pool hands out a connection. */
-  interface SetUp {
-    /**
-     * Sends that code's requests for a connection through {@code beneath}, if that is possible. If
-     * a proxy runs the code later than the checkout, it does so through {@code late}.
-     */
-    void intercept(Interceptor beneath, Interceptor late);
-
-    /** Whether the pool is known to have a further connection without a wait. */
-    boolean hasRoom();
-  }
-
-  /** A request for a connection. */
-  interface Checkout {
-    /** As {@link DataSource#getConnection()}. */
-    Connection connect() throws SQLException;
-  }
-
-  /** It answers a request in the place of a DataSource. */
-  interface Interceptor {
-    /** {@code real} asks that DataSource. */
-    Connection connect(Checkout real) throws SQLException;
-  }
-
-  /** Null if a pool has no such code. It is called once for each pool. */
-  default SetUp setUpOf(DataSource pool) {
-    return null;
-  }
-
   /** Who is setting a connection up in this thread right now. */
   Owner beginning();
 

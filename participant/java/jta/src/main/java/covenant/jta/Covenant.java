@@ -7,6 +7,7 @@ import covenant.client.CovenantException;
 import jakarta.transaction.HeuristicMixedException;
 import java.time.Duration;
 import java.util.Collection;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -23,7 +24,8 @@ public final class Covenant implements AutoCloseable {
   private final CovenantTransactionManager transactions;
 
   private Covenant(Builder builder) {
-    setup = new Setup(builder.client, builder.keysIn, builder.limits, builder.sharingRule);
+    setup =
+        new Setup(builder.client, builder.keysIn, builder.limits, Set.copyOf(builder.sameSettings));
     transactions = new CovenantTransactionManager(setup);
   }
 
@@ -265,7 +267,7 @@ public final class Covenant implements AutoCloseable {
   public static final class Builder {
     private final CovenantClient client;
     private String keysIn;
-    private ConnectionSettings sharingRule = ConnectionSettings.SEPARATE;
+    private final Set<String> sameSettings = new HashSet<>();
     private Limits limits = new Limits(Limits.NONE, Limits.NONE);
 
     private Builder(CovenantClient client) {
@@ -298,9 +300,12 @@ public final class Covenant implements AutoCloseable {
       return this;
     }
 
-    /** Whether the connections of a transaction keep their own schema, role and variables. */
-    public Builder connectionSettings(ConnectionSettings choice) {
-      sharingRule = Objects.requireNonNull(choice, "choice");
+    /**
+     * Declares that a database's DataSource gives all connections of a transaction the same schema,
+     * role and variables. One of an unknown class is otherwise asked for each further connection.
+     */
+    public Builder sameSettings(String database) {
+      sameSettings.add(Objects.requireNonNull(database, "database"));
       return this;
     }
 

@@ -29,6 +29,9 @@ public final class CovenantDataSource implements DataSource {
   /** Where the agent's tables of MySQL were found. */
   volatile MysqlHome home = MysqlHome.SELECTED;
 
+  /** Null before the first connection, and for a database whose settings are not compared. */
+  volatile Settings settings;
+
   final PoolHooks hooks = new PoolHooks(this);
 
   private final String name;
@@ -71,13 +74,19 @@ public final class CovenantDataSource implements DataSource {
     }
     CovenantTransaction transaction = transactions.getTransaction();
     return Guard.connection(
-        transaction == null ? own(new Seat()) : within(transaction, new Seat()));
+        transaction == null ? own(new Seat()) : within(transaction, new Seat(), null));
   }
 
-  /** Whether a call asks a connection for its data source. It answers that even when closed. */
-  static boolean isAskedFor(String method, Object[] arguments) {
-    return (method.equals("unwrap") || method.equals("isWrapperFor"))
-        && arguments[0] == CovenantDataSource.class;
+  /**
+   * What a connection answers, even when closed, if it is asked for its source or seat. Or null.
+   */
+  Object answer(String method, Object[] arguments, Seat seat) {
+    if (!method.equals("unwrap") && !method.equals("isWrapperFor")) {
+      return null;
+    }
+    Object found =
+        arguments[0] == CovenantDataSource.class ? this : arguments[0] == Seat.class ? seat : null;
+    return found == null || method.equals("unwrap") ? found : Boolean.TRUE;
   }
 
   void noteAnnouncement(long nanos) {
@@ -94,9 +103,22 @@ public final class CovenantDataSource implements DataSource {
     return new Handle(this, connect(), false, seat);
   }
 
-  Handle within(CovenantTransaction transaction, Seat seat) throws SQLException {
+  /** {@code own} is the connection that the seat has from before the transaction, or null. */
+  Handle within(CovenantTransaction transaction, Seat seat, Connection own) throws SQLException {
     try {
-      return new Handle(transaction.core.branch(this), transaction, seat);
+      boolean isFirst = !transaction.core.has(this);
+      Branch branch = transaction.core.branch(this);
+      Handle handle = new Handle(branch, transaction, seat);
+      if (seat.seatedIn != branch.sharing) {
+        seat.seatedIn = branch.sharing;
+        seat.origin = null;
+        if (isFirst && own == null) {
+          branch.sharing.first = seat;
+        } else {
+          hooks.checkOut(handle, own);
+        }
+      }
+      return handle;
     } catch (AbortedException e) {
       throw e.forJdbc();
     }
@@ -137,9 +159,7 @@ public final class CovenantDataSource implements DataSource {
       if (resource != null) {
         return new XaBranch(core, this, lease, connection.unwrap(XaConnections.Physical.class));
       }
-      if (product == null) {
-        product = productOf(connection.getMetaData());
-      }
+      learnProduct(connection);
     } catch (SQLException | RuntimeException e) {
       lease.giveBack();
       throw e;
@@ -151,20 +171,23 @@ public final class CovenantDataSource implements DataSource {
     };
   }
 
-  boolean followsSettings() {
-    return resource == null && setup.sharingRule != ConnectionSettings.SHARED;
+  /** Whether the pool may have to be asked how it sets a connection up. */
+  boolean isAsked() {
+    return resource == null && !setup.sameSettings.contains(name);
   }
 
-  /** Null for a database whose settings are not followed. */
-  Settings settingsOf(Connection connection) throws SQLException {
-    if (!followsSettings()) {
-      return null;
+  /** Sets {@link #settings} too. */
+  void learnProduct(Connection connection) throws SQLException {
+    if (product == null && resource == null) {
+      String found = productOf(connection.getMetaData());
+      boolean isMysql = found.equals("MySQL") || found.equals("MariaDB");
+      synchronized (hooks) {
+        if (product == null) {
+          settings = isMysql || found.equals("PostgreSQL") ? new Settings(isMysql) : null;
+          product = found;
+        }
+      }
     }
-    if (product == null) {
-      product = productOf(connection.getMetaData());
-    }
-    boolean isMysql = product.equals("MySQL") || product.equals("MariaDB");
-    return isMysql || product.equals("PostgreSQL") ? new Settings(connection, isMysql) : null;
   }
 
   private static String productOf(DatabaseMetaData about) throws SQLException {

@@ -15,7 +15,9 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
 import java.util.function.Consumer;
+import java.util.function.Predicate;
 import java.util.function.Supplier;
+import javax.sql.DataSource;
 
 /**
  * The three interfaces of Jakarta Transactions. It ties transactions to threads, and keeps no log.
@@ -30,6 +32,7 @@ public final class CovenantTransactionManager
   private volatile NestingHook nestingHook;
   private volatile ThreadHook threadHook;
   volatile ConnectionHook connectionHook;
+  volatile SettingsHook settingsHook = new SettingsHook() {};
   private final ThreadLocal<Integer> timeoutS = ThreadLocal.withInitial(() -> 0);
 
   CovenantTransactionManager(Setup setup) {
@@ -100,6 +103,32 @@ public final class CovenantTransactionManager
   /** Lets a framework's own managers run transactions. Set it before any connection is taken. */
   public void setConnectionHook(ConnectionHook hook) {
     connectionHook = hook;
+  }
+
+  /** Lets a framework say how pools set connections up. Set it before any connection is taken. */
+  public void setSettingsHook(SettingsHook hook) {
+    settingsHook = hook;
+  }
+
+  /**
+   * Begins work that the application takes for a transaction of its own in some databases, although
+   * it is part of the thread's. The result marks its end, where its local settings would end.
+   */
+  public Runnable beginMethod(Predicate<DataSource> isItsOwn) {
+    CovenantTransaction transaction = getTransaction();
+    long since = Change.tick();
+    return () -> {
+      for (Branch branch : transaction == null ? List.<Branch>of() : transaction.core.branches()) {
+        if (isItsOwn.test(branch.source)) {
+          branch.use.lock();
+          try {
+            branch.sharing.end(since);
+          } finally {
+            branch.use.unlock();
+          }
+        }
+      }
+    };
   }
 
   Runnable visitInFramework() {

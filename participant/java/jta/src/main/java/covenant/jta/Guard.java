@@ -76,7 +76,7 @@ final class Guard implements InvocationHandler {
     this.target = target;
     this.parent = parent;
     this.text = text;
-    this.settingCalls = new SettingCalls(handle, target, text);
+    this.settingCalls = new SettingCalls(target instanceof PreparedStatement ? text : null);
     this.proxy = Proxy.newProxyInstance(Guard.class.getClassLoader(), new Class<?>[] {type}, this);
   }
 
@@ -107,8 +107,9 @@ final class Guard implements InvocationHandler {
         default -> describe();
       };
     }
-    if (CovenantDataSource.isAskedFor(name, arguments)) {
-      return name.equals("unwrap") ? handle.source : Boolean.TRUE;
+    Object answer = handle.source.answer(name, arguments, handle.seat);
+    if (answer != null) {
+      return answer;
     }
     if (isConnection() && name.equals("close")) {
       handle.seat.isClosed = true;
@@ -169,7 +170,7 @@ final class Guard implements InvocationHandler {
         if (!isConnection()) {
           throw handle.refuse(current, "made this statement in another session");
         }
-        return of(handle.source.within(current, handle.seat), (Connection) front)
+        return of(handle.source.within(current, handle.seat, handle.own), (Connection) front)
             .call(method, arguments);
       }
       tie = handle.tie;
@@ -204,10 +205,10 @@ final class Guard implements InvocationHandler {
       throw new TransactionAbortedException(
           "ENDED", "a batch has rows of a transaction that has ended; execute it before that end");
     }
-    var steps = settingCalls.stepsOf(name, arguments, sql);
+    List<Sent> sent = settingCalls.sentBy(name, arguments, sql);
     if (!handle.isClosed
         && (kind.isExecution() || (isConnection() && SettingCalls.needsSchema(name)))) {
-      handle.unpack();
+      handle.repeatLacking();
     }
     if (kind.isExecution()) {
       handle.willRun(kind == Kind.BATCH ? null : sql);
@@ -215,9 +216,7 @@ final class Guard implements InvocationHandler {
       handle.willRun(sql);
     }
     Object result = forward(target, method, arguments);
-    if (!steps.isEmpty()) {
-      handle.seat.ran(steps, !isConnection(), true);
-    }
+    handle.ran(sent);
     if (isConnection()) {
       handle.called(name, arguments);
     }

@@ -88,7 +88,7 @@ final class GuardedCall {
       if (name.equals("unwrap")) {
         branch.isUnwrapped = true;
         branch.startFor(null);
-        branch.sharing.before(guard.handle.seat, List.of(), null);
+        branch.sharing.before(guard.handle, List.of());
         branch.lastUsed = branch.connection();
       }
       return call(Guard.Kind.OTHER, null);
@@ -114,7 +114,8 @@ final class GuardedCall {
         }
         pass();
         branch.savepoints.rolledBackTo((Savepoint) arguments[0]);
-        branch.sharing.rolledBack(Savepoints.key((Savepoint) arguments[0]), guard.handle.seat);
+        branch.sharing.undo(
+            Savepoints.key((Savepoint) arguments[0]), one -> one.seat == guard.handle.seat);
         branch.announceAgain();
       }
       case "setAutoCommit" -> {
@@ -272,33 +273,25 @@ final class GuardedCall {
   }
 
   private Object callWithSettings(Guard.Kind kind, String sql) throws Throwable {
-    Seat seat = guard.handle.seat;
-    var steps = guard.settingCalls.stepsOf(name, arguments, sql);
-    if (kind.isExecution() || !steps.isEmpty() || needsSchema()) {
-      branch.sharing.before(seat, steps, sql);
+    List<Sent> sent = guard.settingCalls.sentBy(name, arguments, sql);
+    if (kind.isExecution() || !sent.isEmpty() || (branch.isStarted && readsCatalog())) {
+      branch.sharing.before(guard.handle, sent);
     }
     boolean hadWritten = branch.hasWritten;
-    Object result = call(kind, sql);
-    learn(kind, sql, result);
-    if (!steps.isEmpty()) {
-      branch.sharing.after(seat, steps, kind.isExecution(), origin.scope);
-    } else if (kind.isExecution()) {
-      branch.sharing.ran(seat, sql);
+    Object result;
+    try {
+      result = call(kind, sql);
+    } catch (SQLException e) {
+      if (sent.size() == 1) {
+        branch.sharing.failed();
+      }
+      throw e;
     }
+    learn(kind, sql, result);
     if (branch.hasWritten != hadWritten) {
       branch.core.checkWidth();
     }
     return result;
-  }
-
-  /** Whether the call depends on the schema, to which MySQL's drivers bind a new statement. */
-  private boolean needsSchema() {
-    if (!guard.isConnection()) {
-      return branch.isStarted && readsCatalog();
-    }
-    return branch instanceof MysqlBranch
-        ? SettingCalls.needsSchema(name)
-        : name.equals("getSchema");
   }
 
   /** A single query in PostgreSQL sets none, which spares most texts a costly search. */
@@ -335,7 +328,7 @@ final class GuardedCall {
       branch.hasWritten = branch.hasWritten || countsRows(result) || hasChangedRows(sql, result);
     } else if (result instanceof Savepoint savepoint) {
       branch.savepoints.set(savepoint);
-      branch.sharing.savepointSet(Savepoints.key(savepoint), guard.handle.seat);
+      branch.sharing.savepoint(Savepoints.key(savepoint));
     } else if (result instanceof Statement statement && guard.handle.own == null) {
       branch.statements.add(statement);
     } else if (name.equals("close")) {

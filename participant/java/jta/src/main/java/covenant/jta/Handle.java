@@ -4,6 +4,10 @@ import static java.lang.System.Logger.Level.DEBUG;
 
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.locks.ReentrantLock;
 
@@ -52,6 +56,9 @@ final class Handle {
   /** The handle has written in a transaction. This is known only with a {@link ConnectionHook}. */
   volatile boolean hasWritten;
 
+  /** The application's changes that {@link #own} has. */
+  private volatile Map<String, Change> onOwn = new HashMap<>();
+
   private final boolean hasOtherLogin;
   private volatile Uncommitted uncommitted = Uncommitted.NOTHING;
 
@@ -83,13 +90,6 @@ final class Handle {
       throw refuse(transaction, "has uncommitted work from before the transaction");
     }
     if (own != null && tie == null && !isClosed && uncommitted == Uncommitted.NOTHING) {
-      if (!transaction.core.has(source)) {
-        try {
-          unpack();
-        } catch (AbortedException e) {
-          throw transaction.core.state.fail(e);
-        }
-      }
       transaction.core.adopt(source, own, branch -> tieTo(branch, transaction), this::end);
       if (tie != null) {
         return true;
@@ -98,33 +98,55 @@ final class Handle {
     if (hasSettings) {
       throw refuse(transaction, "has settings that the transaction's own connection lacks");
     }
-    try {
-      if (own != null) {
-        seat.pack(this, tie == null && uncommitted == Uncommitted.NOTHING);
-      }
-    } catch (SQLException e) {
-      throw transaction.core.state.fail(Settings.refusal(source.name(), e));
-    }
     return false;
   }
 
   private void tieTo(Branch branch, CovenantTransaction transaction) {
-    branch.sharing.belongTo(seat);
+    branch.sharing.first = seat;
+    branch.sharing.lender = this;
+    onOwn.values().removeIf(change -> change.seat != seat);
+    branch.sharing.inForce.putAll(onOwn);
+    seat.seatedIn = branch.sharing;
+    seat.origin = null;
+    onOwn = branch.sharing.inForce;
     tie = new Tie(branch, transaction);
   }
 
-  /** Gives the own connection the settings that were made on other sessions. */
-  void unpack() {
-    try {
-      seat.unpack(this, uncommitted == Uncommitted.NOTHING);
-    } catch (SQLException e) {
-      throw Settings.refusal(source.name(), e);
+  /** Gives the own connection the lasting settings that the application has made in a branch. */
+  void repeatLacking() throws SQLException {
+    List<Change> lacking = seat.lacking(onOwn);
+    for (Change change : lacking) {
+      change.sent.sendOn(own);
+      onOwn.put(change.name, change);
+    }
+    if (!lacking.isEmpty() && uncommitted == Uncommitted.NOTHING && !own.getAutoCommit()) {
+      own.commit();
     }
   }
 
-  /** Null for a database whose settings are not followed. */
-  Settings settings() throws SQLException {
-    return source.settingsOf(own != null ? own : tie.branch.connection());
+  /** Notes what a successful call outside any transaction has set. */
+  void ran(List<Sent> statements) throws SQLException {
+    for (Sent sent : statements) {
+      source.learnProduct(own);
+      Settings settings = source.settings;
+      if (settings != null) {
+        for (Change change : seat.changesOf(settings.scan(sent), sent, settings)) {
+          seat.record(change);
+          onOwn.put(change.name, change);
+        }
+        if (own.getAutoCommit() || settings.isMysql) {
+          ended(true);
+        }
+      }
+    }
+  }
+
+  private void ended(boolean keep) {
+    if (!onOwn.isEmpty()) {
+      seat.end(keep);
+      onOwn.replaceAll((name, change) -> change.kept());
+      onOwn.values().removeIf(Objects::isNull);
+    }
   }
 
   /** Makes the own connection the first branch, with the settings that its manager has given it. */
@@ -133,6 +155,8 @@ final class Handle {
     if (uncommitted == Uncommitted.READS) {
       own.commit();
       uncommitted = Uncommitted.NOTHING;
+      // The application takes its transaction to go on, so the branch repeats the local settings.
+      onOwn.values().removeIf(change -> !change.isLasting());
     }
     if (join(transaction)) {
       tie.branch.isolation = Branch.DEFAULT_ISOLATION;
@@ -189,6 +213,7 @@ final class Handle {
         || (method.equals("rollback") && arguments == null)
         || (method.equals("setAutoCommit") && (Boolean) arguments[0])) {
       uncommitted = Uncommitted.NOTHING;
+      ended(!method.equals("rollback"));
     } else if (method.endsWith("Schema") || method.endsWith("Savepoint")) {
       willRun("SELECT");
     }
@@ -216,13 +241,7 @@ final class Handle {
   synchronized void close() throws SQLException {
     isClosed = true;
     if (tie == null) {
-      closeOwn();
-    }
-  }
-
-  private void closeOwn() throws SQLException {
-    try (own) {
-      seat.leave(this);
+      own.close();
     }
   }
 
@@ -231,7 +250,7 @@ final class Handle {
     tie = null;
     try {
       if (isClosed) {
-        closeOwn();
+        own.close();
       }
     } catch (SQLException | RuntimeException e) {
       Background.LOG.log(DEBUG, "a pool did not take a connection back", e);

@@ -6,11 +6,16 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import java.sql.Connection;
 import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.util.Queue;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
 
 /** A borrowed connection. It goes back exactly once: either clean, or "cut", that is, aborted. */
 final class Lease {
   final Connection connection;
+
+  /** These run when the connection has gone back. */
+  final Queue<Runnable> afterwards = new ConcurrentLinkedQueue<>();
 
   private final Background background;
 
@@ -86,5 +91,6 @@ final class Lease {
     if (toOwner != null) {
       toOwner.run();
     }
+    afterwards.forEach(Runnable::run);
   }
 }

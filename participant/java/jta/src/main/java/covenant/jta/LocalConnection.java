@@ -73,6 +73,10 @@ final class LocalConnection implements InvocationHandler {
       connection.take(source.own(connection.seat));
     } else if (hook.isSuspended(source)) {
       connection.leave(current);
+    } else if (hook.beginning() == Owner.GUEST && source.hooks.runsAtCheckout()) {
+      // The DataSource might choose another tenant by the time of the first statement.
+      connection.belongTo(Owner.GUEST);
+      connection.takeFor(current);
     }
     return connection.proxy;
   }
@@ -87,8 +91,9 @@ final class LocalConnection implements InvocationHandler {
         default -> "a connection to " + source.name();
       };
     }
-    if (CovenantDataSource.isAskedFor(name, arguments)) {
-      return name.equals("unwrap") ? source : Boolean.TRUE;
+    Object answer = source.answer(name, arguments, seat);
+    if (answer != null) {
+      return answer;
     }
     try {
       return switch (name) {
@@ -122,8 +127,8 @@ final class LocalConnection implements InvocationHandler {
     }
     if (name.equals("unwrap") || name.equals("isWrapperFor")) {
       Class<?> type = (Class<?>) arguments[0];
-      if (type.isInstance(proxy) || type == LocalConnection.class) {
-        return name.equals("isWrapperFor") ? Boolean.TRUE : type.isInstance(proxy) ? proxy : this;
+      if (type.isInstance(proxy)) {
+        return name.equals("isWrapperFor") ? Boolean.TRUE : proxy;
       }
       if (type == ConnectionHook.class) {
         return Boolean.FALSE;
@@ -136,7 +141,7 @@ final class LocalConnection implements InvocationHandler {
     if (current != null
         && isInUse
         && !seat.hasSchemaBySql
-        && hook.isTaken(this::isBehind, makesStatement)) {
+        && hook.isTaken(seat::isBehind, makesStatement)) {
       boolean ends = name.equals("commit") || (name.equals("rollback") && arguments == null);
       isSubstituteBusy = !ends && (isSubstituteBusy || WORK.contains(name));
       return substitute(current).invoke(null, method, arguments);
@@ -151,10 +156,8 @@ final class LocalConnection implements InvocationHandler {
               || owner != Owner.APPLICATION
               || workedFor != null
               || (handle != null && !hasOwnSession());
-      if (mayHaveJoined && !isApart() && hook.end(this::isBehind, name.equals("commit"))) {
+      if (mayHaveJoined && !isApart() && hook.end(seat::isBehind, name.equals("commit"))) {
         belongTo(owner == Owner.APPLICATION ? Owner.GUEST : owner);
-        seat.turn.hasEnded = true;
-        seat.turn = new DeferredChecks.Turn();
         return null;
       }
       if (current == null && owner == Owner.GUEST && (handle == null || handle.isIdle())) {
@@ -264,7 +267,7 @@ final class LocalConnection implements InvocationHandler {
       }
       workedFor = WORK.contains(name) ? current : workedFor;
       if (WORK.contains(name) && !isApart()) {
-        hook.beforeStatement(owner, this::isBehind);
+        hook.beforeStatement(owner, seat::isBehind);
       }
     }
     if (guarded == null) {
@@ -285,7 +288,7 @@ final class LocalConnection implements InvocationHandler {
       return (Boolean) settings.get("setAutoCommit").arguments[0];
     }
     if (hook.beginning() != Owner.GUEST
-        && (owner != Owner.APPLICATION || hook.isBound(this::isBehind))) {
+        && (owner != Owner.APPLICATION || hook.isBound(seat::isBehind))) {
       return false;
     }
     return !hasOwnSession() || (handle.tie == null && handle.own.getAutoCommit());
@@ -295,7 +298,7 @@ final class LocalConnection implements InvocationHandler {
   private void findOwner(CovenantTransaction current) throws Throwable {
     boolean hasBegun = current.equals(begunIn);
     begunIn = null;
-    belongTo(hook.ownerOf(this::isBehind));
+    belongTo(hook.ownerOf(seat::isBehind));
     if (owner == Owner.APPLICATION && hasBegun && !(hasOwnSession() && handle.tie != null)) {
       if (hasOwnSession()) {
         handle.isApart = true;
@@ -315,29 +318,20 @@ final class LocalConnection implements InvocationHandler {
     if (current != null) {
       if (isApart() && !current.equals(apartFrom)) {
         apartFrom = current;
-        belongTo(hook.ownerOf(this::isBehind));
+        belongTo(hook.ownerOf(seat::isBehind));
       }
     } else if (handle == null || (handle.tie == null && !handle.own.getAutoCommit())) {
-      CovenantTransaction suspended = hook.suspendedFor(this::isBehind);
+      CovenantTransaction suspended = hook.suspendedFor(seat::isBehind);
       if (suspended != null) {
         belongTo(Owner.GUEST);
         drop();
-        take(source.within(suspended, seat));
+        take(source.within(suspended, seat, null));
       }
     }
   }
 
   private void takeFor(CovenantTransaction current) throws SQLException {
-    if (current == null) {
-      take(source.own(seat));
-      return;
-    }
-    boolean isFurther = !seat.hasWorked && current.core.has(source);
-    Handle session = source.within(current, seat);
-    if (isFurther) {
-      source.hooks.setUp(session);
-    }
-    take(session);
+    take(current == null ? source.own(seat) : source.within(current, seat, null));
   }
 
   private void takeApart() throws SQLException {
@@ -422,17 +416,5 @@ final class LocalConnection implements InvocationHandler {
 
   private boolean isApart() {
     return handle != null && handle.isApart;
-  }
-
-  /** Whether a connection of the framework is this one, behind whatever proxies. */
-  private boolean isBehind(Connection outer) {
-    try {
-      return outer == proxy
-          || (outer.isWrapperFor(LocalConnection.class)
-              && outer.unwrap(LocalConnection.class) == this);
-    } catch (SQLException e) {
-      // It is closed or cannot connect, and so it is another one.
-      return false;
-    }
   }
 }

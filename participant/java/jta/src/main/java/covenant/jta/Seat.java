@@ -1,23 +1,28 @@
 package covenant.jta;
 
-import covenant.jta.SettingTexts.Action;
-import covenant.jta.SettingTexts.Step;
+import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.HashMap;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
+import java.util.Objects;
 
-/**
- * A seat is one connection of the application, which may share a branch's session with other seats.
- * It remembers the connection's lasting settings, and carries them from session to session.
- */
+/** One connection of the application, with the settings that it would have without Covenant. */
 final class Seat {
+  /** Gives the settings of the connection that a seat would work on without Covenant. */
+  interface Origin {
+    Map<String, String> read() throws SQLException;
+  }
+
   volatile boolean isClosed;
 
   /** The seat has run a statement that sets nothing, or has had a session of its own. */
   volatile boolean hasWorked;
+
+  /** It has worked in its branch since the last end of a manager's method. */
+  boolean hasUncommitted;
 
   /** SQL has chosen the schema since the last JDBC setter, so that setter must not be repeated. */
   volatile boolean hasSchemaBySql;
@@ -25,102 +30,75 @@ final class Seat {
   /** The application's DataSource is choosing this seat's settings right now. */
   volatile boolean isBeingSetUp;
 
-  /** The settings that the DataSource chooses, until the first statement gets them. Else null. */
-  volatile PoolHooks.Origin origin;
+  /** The sharing of the last branch that it has come to. */
+  volatile Sharing seatedIn;
 
-  /** The transaction that the application believes this seat to be in. */
-  volatile DeferredChecks.Turn turn = new DeferredChecks.Turn();
+  /** Null unless hooks that nobody has seen may have set it up otherwise than that branch. */
+  volatile Origin origin;
 
-  /** The names of the settings that the seat has changed on the session that it has to itself. */
-  private final Set<String> onOwn = new HashSet<>();
+  private final Map<String, Change> changes = new HashMap<>();
 
-  /** By name, the values that the seat must get on its next session. */
-  private final Map<String, String> carried = new HashMap<>();
-
-  /** By name, what the seat's own session had before it got the carried values. */
-  private final Map<String, String> found = new HashMap<>();
-
-  synchronized Set<String> onOwn() {
-    return Set.copyOf(onOwn);
-  }
-
-  synchronized Map<String, String> carried() {
-    return carried.isEmpty() ? Map.of() : new HashMap<>(carried);
-  }
-
-  synchronized void carry(String name, String value) {
-    carried.put(name, value);
-  }
-
-  synchronized void forget(String name) {
-    carried.remove(name);
-  }
-
-  /** Takes back what {@link #unpack} has written, before the session returns to its pool. */
-  void leave(Handle handle) throws SQLException {
-    Map<String, String> values;
-    synchronized (this) {
-      values = new HashMap<>(found);
-      found.clear();
-      onOwn.clear();
-    }
-    if (!values.isEmpty() && !handle.own.isClosed()) {
-      if (!handle.own.getAutoCommit()) {
-        handle.own.rollback();
-      }
-      handle.settings().write(values, false);
-      handle.settings().commit();
+  /** Whether a connection of a framework is this one, behind whatever proxies. */
+  boolean isBehind(Connection outer) {
+    try {
+      return outer.isWrapperFor(Seat.class) && outer.unwrap(Seat.class) == this;
+    } catch (SQLException closedAndSoAnother) {
+      return false;
     }
   }
 
-  /** Notes which settings a successful call has changed. */
-  synchronized void ran(List<Step> steps, boolean isSql, boolean isOnOwn) {
-    for (Step step : steps) {
-      String name = step.name();
-      if (step.action() != Action.SET) {
-        continue;
+  /** The changes that a statement would make. */
+  List<Change> changesOf(Scan scan, Sent sent, Settings settings) {
+    Object key = scan.work == Scan.Work.NONE || scan.function != null ? sent : new Object();
+    List<Change> made = new ArrayList<>();
+    (scan.function == null ? scan.sets : Map.of(scan.function + Change.CALL, false))
+        .forEach((name, isLocal) -> made.add(new Change(name, isLocal, this, sent, key, settings)));
+    for (Change change : made) {
+      change.isHooked = isBeingSetUp;
+      change.isSetUp = isBeingSetUp || (!hasWorked && change.isLasting());
+    }
+    return made;
+  }
+
+  synchronized void record(Change change) {
+    Change last = changes.put(change.name, change);
+    change.earlier = last == null ? null : last.kept();
+    if (change.name.matches("search_path|database") && change.isLasting()) {
+      hasSchemaBySql = !change.sent.isSetter();
+    }
+  }
+
+  synchronized Map<String, Change> wanted() {
+    Map<String, Change> wanted = new HashMap<>();
+    changes.forEach((name, last) -> wanted.compute(name, (same, none) -> last.kept()));
+    return wanted;
+  }
+
+  /** Follows the end of a transaction on a session that it has to itself. */
+  synchronized void end(boolean keep) {
+    for (Change last : changes.values()) {
+      Change change = last;
+      for (; change != null && !change.hasEnded; change = change.earlier) {
+        change.hasEnded = true;
+        change.isDropped |= !keep;
       }
-      if (name.equals("search_path") || name.equals("database")) {
-        hasSchemaBySql = isSql;
-      }
-      if (isOnOwn && !name.equals(SettingTexts.ALL)) {
-        onOwn.add(name);
-        carried.remove(name);
+      if (change != null && !change.isDropped && change.isLasting()) {
+        change.earlier = null;
       }
     }
   }
 
-  /** Reads the settings of the seat's own session, to carry them to the one that replaces it. */
-  void pack(Handle handle, boolean isIdle) throws SQLException {
-    for (String name : onOwn()) {
-      if (!carried().containsKey(name)) {
-        carry(name, handle.settings().read(name));
-        if (isIdle) {
-          handle.settings().commit();
-        }
-      }
-    }
+  /** Its changes that a session lacks and can get by their statements, oldest first. */
+  synchronized List<Change> lacking(Map<String, Change> inForce) {
+    return changes.isEmpty()
+        ? List.of()
+        : wanted().values().stream()
+            .filter(one -> one.canRepeat() && !Objects.equals(key(inForce, one.name), one.key))
+            .sorted(Comparator.comparingLong(one -> one.time))
+            .toList();
   }
 
-  /** Writes the carried values to the own session. If it is not idle, a rollback may undo them. */
-  void unpack(Handle handle, boolean isIdle) throws SQLException {
-    Map<String, String> values = carried();
-    if (values.isEmpty()) {
-      return;
-    }
-    Settings settings = handle.settings();
-    for (String name : values.keySet()) {
-      if (!onOwn().contains(name) && !found.containsKey(name)) {
-        found.put(name, settings.read(name));
-      }
-    }
-    settings.write(values, false);
-    if (isIdle || settings.isMysql()) {
-      settings.commit();
-      synchronized (this) {
-        onOwn.addAll(values.keySet());
-        carried.clear();
-      }
-    }
+  static Object key(Map<String, Change> changes, String name) {
+    return changes.containsKey(name) ? changes.get(name).key : null;
   }
 }

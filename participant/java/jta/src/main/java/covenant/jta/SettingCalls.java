@@ -1,27 +1,21 @@
 package covenant.jta;
 
-import covenant.jta.SettingTexts.Step;
-import java.sql.PreparedStatement;
-import java.sql.SQLException;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 
-/** Follows the calls of one JDBC object, and tells what each does to the settings. */
+/** Follows the calls of one JDBC object, and tells which of them need a {@link Scan}. */
 final class SettingCalls {
-  private final Handle handle;
-
-  /** The parameters of a statement with set_config, which may name the setting. Else null. */
+  /** The parameters of a prepared statement that is not plain. Else null. */
   private final Map<Integer, Object> parameters;
 
-  private final List<Step> batch = new ArrayList<>(0);
+  private final List<Sent> batch = new ArrayList<>(0);
 
-  SettingCalls(Handle handle, Object target, String text) {
-    this.handle = handle;
-    boolean keeps =
-        target instanceof PreparedStatement && text != null && SettingTexts.callsFunction(text);
-    this.parameters = keeps ? new HashMap<>() : null;
+  /** {@code prepared} is the text of a prepared statement, and null for any other object. */
+  SettingCalls(String prepared) {
+    parameters = prepared == null || Scan.isPlain(prepared) ? null : new HashMap<>();
   }
 
   /** Whether a call of a connection depends on its schema, or makes a statement that may. */
@@ -32,36 +26,36 @@ final class SettingCalls {
         || method.equals("createStatement");
   }
 
-  List<Step> stepsOf(String method, Object[] arguments, String sql) throws SQLException {
+  /** What a call sends now, apart from plain statements. */
+  List<Sent> sentBy(String method, Object[] arguments, String sql) {
     switch (method) {
       case "setSchema", "setCatalog" -> {
-        Settings settings = handle.settings();
-        return settings == null ? List.of() : SettingTexts.ofSetter(method, settings.isMysql());
+        return List.of(new Sent(method, Collections.singletonMap(1, arguments[0])));
       }
       case "execute", "executeQuery", "executeUpdate", "executeLargeUpdate" -> {
-        return stepsIn(sql);
+        return statement(sql, arguments);
       }
       case "executeBatch", "executeLargeBatch" -> {
-        List<Step> steps = List.copyOf(batch);
+        List<Sent> sent = List.copyOf(batch);
         batch.clear();
-        return steps;
+        return sent;
       }
-      case "addBatch" -> batch.addAll(stepsIn(sql));
+      case "addBatch" -> batch.addAll(statement(sql, arguments));
       case "clearBatch" -> batch.clear();
-      case "setString", "setBoolean", "setObject" -> {
-        if (parameters != null && arguments[0] instanceof Integer index) {
-          parameters.put(index, arguments[1]);
+      default -> {
+        boolean isSetter = parameters != null && method.startsWith("set") && arguments.length > 1;
+        if (isSetter && arguments[0] instanceof Integer index) {
+          parameters.put(index, method.equals("setNull") ? null : arguments[1]);
         }
       }
-      default -> {}
     }
     return List.of();
   }
 
-  private List<Step> stepsIn(String sql) throws SQLException {
-    Settings settings = sql != null && SettingTexts.mayHaveSteps(sql) ? handle.settings() : null;
-    return settings == null
-        ? List.of()
-        : SettingTexts.of(sql, parameters == null ? Map.of() : parameters, settings.isMysql());
+  private List<Sent> statement(String sql, Object[] arguments) {
+    if (arguments == null) {
+      return parameters == null ? List.of() : List.of(new Sent(sql, new HashMap<>(parameters)));
+    }
+    return sql == null || Scan.isPlain(sql) ? List.of() : List.of(new Sent(sql, Map.of()));
   }
 }

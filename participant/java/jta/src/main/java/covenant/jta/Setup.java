@@ -47,15 +47,17 @@ final class Setup {
   final String keysIn;
 
   final Limits limits;
-  final ConnectionSettings sharingRule;
+
+  /** The databases whose DataSource sets all connections of a transaction up alike. */
+  final Set<String> sameSettings;
 
   /** Null in production. */
   volatile TestMode testMode;
 
   final List<TransactionObserver> observers = new CopyOnWriteArrayList<>();
 
-  Setup(CovenantClient client, String keysIn, Limits limits, ConnectionSettings sharingRule) {
-    this.sharingRule = sharingRule;
+  Setup(CovenantClient client, String keysIn, Limits limits, Set<String> sameSettings) {
+    this.sameSettings = sameSettings;
     this.limits = limits;
     this.client = client;
     this.directory = new Directory(client, background, resources::containsKey);

@@ -1,420 +1,485 @@
 package covenant.jta;
 
-import covenant.jta.SettingTexts.Action;
-import covenant.jta.SettingTexts.Step;
+import static covenant.jta.Seat.key;
+
+import covenant.jta.Scan.Work;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.HashMap;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
+import java.util.TreeSet;
+import java.util.WeakHashMap;
+import java.util.function.Consumer;
 import java.util.function.Predicate;
 
 /**
- * Lets each connection of the application, a {@link Seat}, keep its own settings while all share
- * the session of one branch. What a seat has not set stays shared. The caller holds {@link
- * Branch#use}. docs/internals/tenants.md has the algorithm, which all libraries follow.
+ * Refuses work that would get other settings from a branch's one session than from the connection
+ * that it was sent on. It sends nothing until a setting has changed after some work. The caller
+ * holds {@link Branch#use}. docs/internals/tenants.md has the steps, which have the same names in
+ * all libraries.
  */
 final class Sharing {
-  /** One seat's value of one setting. */
-  private static final class Change {
-    Seat seat;
-    String name;
-    String value;
-    boolean isRead;
-    boolean isLocal;
-
-    /** The application's DataSource made this change while it set the seat up. */
-    boolean isHooked;
-
-    /** The seat has set another lasting value since, which a rollback may have undone. */
-    boolean isReplaced;
-
-    /** The position among changes and savepoints. It is 0 if the seat came with the value. */
-    long time;
-
-    /** The scope in which the seat was taken, if this change preceded its first work. Else null. */
-    Scope setUpIn;
-
-    /** The same seat's previous change of this setting, or null. */
-    Change earlier;
-  }
-
-  private record Savepoint(long time, Map<String, Change> actual, Map<String, Change> lasting) {}
+  static final String CURE =
+      "use a transaction for each tenant, qualified names, or one connection";
+  private static final String HAS_DEFERRED_TRIGGERS =
+      "SELECT '', '' FROM pg_trigger JOIN pg_locks ON relation = tgrelid AND pid = pg_backend_pid()"
+          + " AND mode = 'RowExclusiveLock' WHERE tgdeferrable AND NOT tgisinternal"
+          + " AND tgenabled <> 'D' LIMIT 1";
 
   private final Branch branch;
-  private final boolean isMysql;
 
-  /** By seat and by setting, the newest change that no rollback has undone. */
-  private final Map<Seat, Map<String, Change>> chosen = new HashMap<>();
+  /** Null for a database whose settings are not compared. */
+  private final Settings settings;
 
-  /** By setting, the change that is in effect in the session now. */
-  private Map<String, Change> actual = new HashMap<>();
+  final Map<String, Change> inForce = new HashMap<>();
 
-  /** By setting, the change that would be in effect after a commit. */
-  private Map<String, Change> lasting = new HashMap<>();
+  /** What the DataSource has set on the branch's connection. Null before the first statement. */
+  private Map<String, Change> checkout;
 
-  /** By setting, the value that the session had before any seat changed it. */
-  private final Map<String, String> base = new HashMap<>();
+  /** The changes that hold for all seats, because the transaction has no other session in JTA. */
+  private final Map<String, Change> common = new HashMap<>();
 
-  private final Map<Object, Savepoint> savepoints = new HashMap<>();
-  private final Set<Seat> withSavepoints = new HashSet<>();
-  private long time;
+  /** The seat for which the branch's connection was taken, or null. */
+  Seat first;
 
-  /** The seat whose own connection the branch runs on, or null if the branch borrowed one. */
-  private Seat owner;
+  /** The application's handle whose own connection the branch has, or null. */
+  Handle lender;
 
-  /** By setting, what was in effect before the DataSource set up a further seat. */
-  private final Map<String, Change> beneathHooks = new HashMap<>();
+  private Seat current;
+  private boolean hasHandedOver;
+  private boolean hasSeveralSeats;
+  private final long openedAt = Change.tick();
+  private long turn = openedAt;
+  private long last = openedAt;
 
-  /** The seat's transaction that last called a function, which may have set anything. Or null. */
-  DeferredChecks.Turn caller;
+  /** The first turn that has worked, or 0. */
+  private long worker;
 
-  private final DeferredChecks checks;
+  /** A later turn has changed a setting, so all further work must have {@link #worked}. */
+  private boolean isContested;
 
-  Sharing(Branch branch) {
+  /** The settings of the work so far, as of the last reading. */
+  private Map<String, String> worked;
+
+  /** The session still has the settings of the last work. */
+  private boolean isUnread;
+
+  /** The settings with which turns have left uncommitted work. */
+  private final List<Map<String, String>> ended = new ArrayList<>();
+
+  private boolean hasUnreadEnd;
+  private boolean isDue;
+
+  /** What each seat wanted when it last worked. For those names, {@link #worked} is enough. */
+  private final Map<Seat, Map<String, Change>> checked = new WeakHashMap<>(2);
+
+  private final Map<Object, Long> savepoints = new HashMap<>();
+  private String lastCall;
+  private Set<String> variables;
+
+  Sharing(Branch branch, Settings settings) {
     this.branch = branch;
-    this.isMysql = branch instanceof MysqlBranch;
-    this.checks = new DeferredChecks(branch);
+    this.settings = settings;
   }
 
-  private Settings settings() {
-    return new Settings(branch.connection(), isMysql);
-  }
-
-  void belongTo(Seat seat) {
-    owner = seat;
-    seat.onOwn().forEach(name -> actual.put(name, add(seat, name)));
-    lasting.putAll(actual);
-  }
-
-  /** Gives the session a seat's settings, and saves those that its call will replace. */
-  void before(Seat seat, List<Step> steps, String sql) throws SQLException {
-    if (!chosen.containsKey(seat)) {
-      seat.carried().forEach((name, value) -> know(add(seat, name), value));
-    }
-    // A failed transaction accepts a rollback, but would refuse the statements below.
-    if (!steps.isEmpty() && steps.get(0).action() == Action.ROLL_BACK) {
+  /** Comes before each call that sends something. Without statements it stands for plain work. */
+  void before(Handle handle, List<Sent> statements) throws SQLException {
+    if (settings == null) {
       return;
     }
+    // Plain work stays off the clock, which all threads share.
+    last = statements.isEmpty() ? Long.MAX_VALUE : Change.tick();
     try {
-      checks.catchUp();
-      boolean isDue = chosen.containsKey(seat) || seat.origin != null || !beneathHooks.isEmpty();
-      if (isDue && !mustPrecedeSnapshot(sql)) {
-        takeOrigin(seat);
-        sit(seat);
+      if (statements.isEmpty()) {
+        before(handle, Scan.PLAIN, null);
       }
-      for (Step step : steps) {
-        for (String name : namesOf(step)) {
-          if (seat.isBeingSetUp) {
-            beforeHook(name);
-          }
-          beforeChange(seat, name);
-          save(name, seat, step.action() == Action.SET_LOCAL);
-        }
+      for (Sent sent : statements) {
+        before(handle, settings.scan(sent), sent);
       }
     } catch (SQLException e) {
       // The transaction had failed before, so the application's statement would get this error.
       if (Branch.sqlState(e).equals("25P02")) {
         throw e;
       }
-      throw branch.explain(branch.isBroken(e) ? e : Settings.refusal(branch.name, e));
+      throw unread(e);
     }
   }
 
-  /** Gives a new seat the settings that its DataSource chooses, except those that SQL has set. */
-  private void takeOrigin(Seat seat) throws SQLException {
-    PoolHooks.Origin origin = seat.origin;
-    if (origin == null) {
+  private void before(Handle handle, Scan scan, Sent sent) throws SQLException {
+    Seat seat = handle.seat;
+    if (scan.savepoint != null && scan.rollsBack) {
+      undo(scan.savepoint, change -> change.seat == seat);
+    } else if (scan.savepoint != null) {
+      savepoint(scan.savepoint);
+    }
+    // A hook's ping needs no tenant.
+    if (!scan.maySet() && (scan.work == Work.NONE || seat.isBeingSetUp)) {
       return;
     }
-    seat.origin = null;
-    for (var setting : origin.chosenIn(settings(), beneathHooks.keySet()).entrySet()) {
-      String name = setting.getKey();
-      Change now = actual.get(name);
-      boolean isSet = now != null && !now.isHooked && now != beneathHooks.get(name);
-      if (!isSet && !chosen.getOrDefault(seat, Map.of()).containsKey(name)) {
-        beforeHook(name);
-        Change change = add(seat, name);
-        change.isHooked = change.isRead = true;
-        change.value = setting.getValue();
+    handOver(seat);
+    learnVariables();
+    if (lastCall != null && hasHandedOver && isSetter(lastCall + Change.CALL)) {
+      // No reading preceded it, so the settings of the work before it are not known.
+      worked = null;
+      worker = 0;
+      forget();
+    }
+    lastCall = null;
+    if (scan.function != null && !hasHandedOver && !settings.isSetter(scan.function)) {
+      // The catalog is not read for a single connection, so the call counts as both.
+      work(seat);
+      putInForce(handle, seat.changesOf(scan, sent, settings));
+      lastCall = scan.function;
+    } else if (scan.function == null ? scan.maySet() : isSetter(scan.function + Change.CALL)) {
+      set(handle, scan, sent);
+    } else {
+      work(seat);
+    }
+  }
+
+  private void handOver(Seat seat) throws SQLException {
+    if (checkout == null) {
+      checkout = branch.source.hooks.changesOn(branch.connection());
+      checkout.forEach(inForce::putIfAbsent);
+    }
+    if (current != null && current != seat) {
+      endTurn();
+      hasSeveralSeats = true;
+    }
+    isDue |= current != seat;
+    current = seat;
+    for (Change change : hasSeveralSeats ? List.<Change>of() : seat.lacking(inForce)) {
+      // It has the session to itself, so it gets what it has set on others, or an abort has undone.
+      change.sent.sendOn(branch.connection());
+      change.time = Change.tick();
+      change.isSetUp = true;
+      change.covered = inForce.put(change.name, change);
+    }
+  }
+
+  private void endTurn() {
+    hasUnreadEnd |= current.hasUncommitted;
+    turn++;
+    hasHandedOver = isDue = true;
+    if (current.isClosed && isJta()) {
+      // A JTA provider would hand out the same session again.
+      current.wanted().values().stream()
+          .filter(one -> inForce.get(one.name) == one && !one.isHooked && !one.sent.isSetter())
+          .forEach(one -> common.put(one.name, one));
+    }
+  }
+
+  private boolean isJta() {
+    return branch.source.transactions.connectionHook == null;
+  }
+
+  /** Follows the end of a manager's method, which would have committed what came after a time. */
+  void end(long since) {
+    if (current == null || last < since) {
+      return;
+    }
+    worker = worker == 0 && current.hasUncommitted ? turn : worker;
+    endTurn();
+    current.hasUncommitted = false;
+    forEachSince(since, change -> change.hasEnded = true);
+    common.replaceAll((name, change) -> change.time > since ? change.earlier : change);
+    common.values().removeIf(change -> change == null || change.time > since);
+  }
+
+  private void forEachSince(long time, Consumer<Change> action) {
+    for (Change top : inForce.values()) {
+      for (Change change = top; change != null && change.time > time; change = change.covered) {
+        action.accept(change);
       }
     }
   }
 
-  /** Saves a setting that the DataSource will change, for the other seats and for the pool. */
-  private void beforeHook(String name) throws SQLException {
-    Change now = actual.get(name);
-    if (now == null) {
-      now = new Change();
-      now.name = name;
-      now.seat = new Seat();
-      know(now, read(name, false));
-      base.putIfAbsent(name, now.value);
-      actual.put(name, now);
-    } else if (!now.isRead) {
-      know(now, read(name, true));
-    }
-    if (!now.isHooked) {
-      beneathHooks.put(name, now);
-    }
-  }
-
-  private void beforeChange(Seat seat, String name) throws SQLException {
-    Change now = actual.get(name);
-    boolean isFirst = (now == null || now == beneathHooks.get(name)) && caller != seat.turn;
-    checks.beforeChange(seat.turn, name, isFirst, this::readActual);
-  }
-
-  private Map<String, String> readActual() throws SQLException {
-    Map<String, String> values = new HashMap<>();
-    for (Change change : actual.values()) {
-      if (!change.isRead) {
-        know(change, read(change.name, true));
+  /** Completes earlier readings with the variables that were not known then. */
+  private void learnVariables() throws SQLException {
+    if (variables != settings.variables) {
+      variables = settings.variables;
+      isDue = true;
+      checked.keySet().removeIf(seat -> seat.origin != null);
+      List<Map<String, String>> readings = new ArrayList<>(ended);
+      readings.add(worked);
+      readings.removeIf(one -> one == null || one.keySet().containsAll(variables));
+      Map<String, String> now = readings.isEmpty() ? null : read();
+      for (Map<String, String> one : readings) {
+        variables.stream()
+            .filter(name -> !one.containsKey(name))
+            .forEach(name -> one.put(name, now.get(name)));
       }
-      values.put(change.name, change.value);
     }
-    return values;
   }
 
-  /** Notes that a seat has run a statement that sets nothing. */
-  void ran(Seat seat, String sql) {
-    seat.hasWorked = true;
-    caller = sql != null && Recorder.CALL.matcher(sql).lookingAt() ? seat.turn : caller;
-    checks.ran(
-        seat.turn, sql == null || !sql.stripLeading().regionMatches(true, 0, "SELECT", 0, 6));
+  private void set(Handle handle, Scan scan, Sent sent) throws SQLException {
+    Seat seat = handle.seat;
+    if (scan.work == Work.BEFORE) {
+      // What has followed the same statement in an earlier turn may be set up next in this one.
+      var same = inForce.values().stream().filter(one -> one.key.equals(sent));
+      checkOwn(seat, same.mapToLong(one -> one.time).min().orElse(Long.MAX_VALUE));
+    }
+    List<Change> changes = seat.changesOf(scan, sent, settings);
+    if (!changes.stream().allMatch(this::isRepeat)) {
+      note();
+      isContested |= worker != 0 && worker != turn;
+    }
+    putInForce(handle, changes);
+    seat.hasUncommitted |= scan.work != Work.NONE;
+    if (scan.work == Work.AFTER) {
+      checkOwn(seat, Long.MAX_VALUE);
+    }
   }
 
-  /** As {@link DeferredChecks#beforeCommit}. */
+  private boolean isRepeat(Change change) {
+    Change old = inForce.get(change.name);
+    return old != null
+        && old.key.equals(change.key)
+        && inForce.values().stream()
+            .filter(one -> one.time > old.time && !one.key.equals(old.key))
+            .noneMatch(one -> change.isOpaque() || one.isOpaque());
+  }
+
+  private void putInForce(Handle handle, List<Change> changes) {
+    boolean isForAll = !handle.seat.isBeingSetUp && branch.source.hooks.isBound(handle);
+    for (Change change : changes) {
+      handle.seat.record(change);
+      change.covered = inForce.put(change.name, change);
+      if (isForAll) {
+        common.put(change.name, change);
+      }
+    }
+    isDue = true;
+  }
+
+  /** Reads the settings of the work so far, because they are about to change. */
+  private void note() throws SQLException {
+    if (isUnread || hasUnreadEnd) {
+      Map<String, String> now = read();
+      worked = isUnread ? now : worked;
+      if (hasUnreadEnd && !ended.contains(now)) {
+        ended.add(now);
+      }
+      isUnread = hasUnreadEnd = false;
+    }
+  }
+
+  private void work(Seat seat) throws SQLException {
+    // In JTA a mapper takes a connection for each statement, and may look its tenant up first.
+    worker = worker != 0 || (isJta() && inForce.isEmpty()) ? worker : turn;
+    if (!isUnread && isContested && worked != null) {
+      compare(worked, read(), "earlier work had", name -> true);
+    } else if (!isUnread) {
+      checked.clear();
+    }
+    isUnread = seat.hasUncommitted = seat.hasWorked = true;
+    if (isDue) {
+      checkOwn(seat, Long.MAX_VALUE);
+      checked.put(seat, wanted(seat));
+      isDue = false;
+    }
+  }
+
+  private Map<String, Change> wanted(Seat seat) {
+    Map<String, Change> wanted = new HashMap<>(seat == first ? checkout : Map.of());
+    common.forEach((name, change) ->
+        wanted.compute(name, (same, old) -> change.kept() == null ? old : change.kept()));
+    wanted.putAll(seat.wanted());
+    return wanted;
+  }
+
+  private boolean isSetter(String name) throws SQLException {
+    String function = Change.functionOf(name);
+    if (function != null) {
+      settings.readCatalog(branch.connection());
+    }
+    return function == null || settings.isSetter(function);
+  }
+
+  /** Refuses work if the session has something from before a time that the seat would not have. */
+  private void checkOwn(Seat seat, long until) throws SQLException {
+    Map<String, Change> known = isUnread ? checked.get(seat) : null;
+    Set<String> doubtful = new TreeSet<>();
+    for (String name : doubtful(seat, known, until)) {
+      // Only the catalog tells which calls last.
+      if (isSetter(name) && doubtful(seat, known, until).contains(name)) {
+        doubtful.add(name);
+      }
+    }
+    boolean isNew = seat.origin != null && known == null;
+    if (doubtful.isEmpty() && !isNew) {
+      return;
+    }
+    Map<String, Change> wanted = wanted(seat);
+    Map<String, String> now = read();
+    List<Change> foreign = doubtful.stream().map(inForce::get).filter(Objects::nonNull).toList();
+    for (Change own : wanted.values()) {
+      boolean isCovered =
+          (known == null || !own.key.equals(key(known, own.name)))
+              && foreign.stream()
+                  .anyMatch(one -> one.time > own.time && (own.isOpaque() || one.isOpaque()));
+      if (doubtful.contains(own.name) || (isCovered && isSetter(own.name))) {
+        String what = own.isOpaque() ? "a setting has changed" : is(own.name, now);
+        throw refusal(what + ", but its connection has run " + own.sent);
+      }
+    }
+    boolean isAll = isNew || foreign.stream().anyMatch(Change::isOpaque);
+    Predicate<String> counts =
+        name -> !wanted.containsKey(name) && (isAll || doubtful.contains(name));
+    var chosen = new TreeSet<>(now.keySet());
+    // MySQL always has a database, and its drivers change the mode.
+    chosen.removeIf(name ->
+        now.get(name) == null
+            || !counts.test(name)
+            || (name.matches("database|sql_mode") && !doubtful.contains(name)));
+    if (seat.origin == null && chosen.isEmpty() && foreign.stream().allMatch(Change::isOpaque)) {
+      return;
+    }
+    Map<String, String> origin =
+        seat.origin != null ? seat.origin.read() : branch.source.hooks.ask();
+    if (origin == null) {
+      String name = chosen.isEmpty() ? doubtful.iterator().next() : chosen.first();
+      throw refusal(is(name, now) + " from earlier work, but its connection has not set it");
+    }
+    compare(origin, now, "its connection has", counts);
+  }
+
+  private Set<String> doubtful(Seat seat, Map<String, Change> known, long until) {
+    Map<String, Change> wanted = wanted(seat);
+    Set<String> names = new TreeSet<>(inForce.keySet());
+    names.addAll(wanted.keySet());
+    names.removeIf(name ->
+        Objects.equals(key(inForce, name), key(wanted, name))
+            || (inForce.containsKey(name) && inForce.get(name).time >= until)
+            || (known != null && Objects.equals(key(known, name), key(wanted, name))));
+    return names;
+  }
+
+  private Map<String, String> read() throws SQLException {
+    return settings.read(branch.connection());
+  }
+
+  private static Set<String> difference(Map<String, String> one, Map<String, String> other) {
+    Set<String> names = new TreeSet<>(one.keySet());
+    names.addAll(other.keySet());
+    names.removeIf(name -> Objects.equals(one.get(name), other.get(name)));
+    return names;
+  }
+
+  private void compare(
+      Map<String, String> right, Map<String, String> now, String whose, Predicate<String> counts) {
+    for (String name : difference(right, now)) {
+      if (counts.test(name)) {
+        throw refusal("%s, but %s %s".formatted(is(name, now), whose, shown(right.get(name))));
+      }
+    }
+  }
+
+  private static String is(String name, Map<String, String> now) {
+    return name + " is " + shown(now.get(name));
+  }
+
+  private static String shown(String value) {
+    return value == null ? "the default" : "'%.100s'".formatted(value);
+  }
+
+  private AbortedException refusal(String why) {
+    return branch.state.fail(Settings.refusal(branch.name, why, CURE, null));
+  }
+
+  private AbortedException unread(SQLException e) {
+    String why = "the settings could not be compared (" + e.getMessage() + ")";
+    return branch.explain(branch.isBroken(e) ? e : Settings.refusal(branch.name, why, CURE, e));
+  }
+
+  /** Notes a savepoint. The key of a child's is its depth. */
+  void savepoint(Object key) {
+    savepoints.put(key, Change.tick());
+  }
+
+  /** Follows a rollback to a savepoint. A seat still wants a change unless it expects that. */
+  void undo(Object key, Predicate<Change> isExpected) {
+    if (settings != null && !settings.isMysql && savepoints.containsKey(key)) {
+      takeBack(savepoints.get(key), isExpected);
+    }
+  }
+
+  /** The last call has failed, and so has set nothing. */
+  void failed() {
+    takeBack(last, change -> true);
+  }
+
+  private void takeBack(long time, Predicate<Change> isExpected) {
+    forEachSince(time, change -> change.isDropped |= isExpected.test(change));
+    for (Change top : List.copyOf(inForce.values())) {
+      Change change = top;
+      while (change != null && change.time > time) {
+        change = change.covered;
+        isDue = true;
+      }
+      Change left = change;
+      inForce.compute(top.name, (name, old) -> left);
+      boolean isReal = !top.name.endsWith(Change.CALL) || settings.mayHaveSetters();
+      if (!top.key.equals(key(inForce, top.name)) && isReal) {
+        hasUnreadEnd = false;
+        forget();
+      }
+    }
+  }
+
+  private void forget() {
+    isUnread = false;
+    checked.clear();
+  }
+
+  /** Refuses a commit that would give deferred triggers the settings of other work. */
   void beforeCommit() {
+    if (ended.isEmpty() || settings.isMysql) {
+      return;
+    }
     try {
-      // A role that the DataSource has set may lack the rights on the agent's tables, so reset it.
-      if (!isMysql && actual.containsKey("role") && actual.get("role").isHooked) {
-        branch.checkStatements();
-        before(new Seat(), List.of(), null);
-      }
-      checks.beforeCommit(this::readActual);
-    } catch (SQLException | RuntimeException e) {
-      throw branch.explain(e);
-    }
-  }
-
-  private boolean lacksSnapshot() {
-    return branch instanceof PostgresBranch postgres && !postgres.hasQuery;
-  }
-
-  private boolean mustPrecedeSnapshot(String sql) {
-    return lacksSnapshot() && sql != null && sql.matches("(?i)\\s*SET\\s[^;]*;?\\s*");
-  }
-
-  /** Writes to the session each setting in which it differs from what this seat must see. */
-  private void sit(Seat seat) throws SQLException {
-    Map<String, String> wrong = new HashMap<>();
-    Map<String, Change> wanted = new HashMap<>(chosen.getOrDefault(seat, Map.of()));
-    beneathHooks.forEach((name, beneath) -> {
-      if (actual.containsKey(name) && actual.get(name).isHooked) {
-        wanted.putIfAbsent(name, beneath);
-      }
-    });
-    for (Change change : wanted.values()) {
-      if (actual.get(change.name) != change) {
-        beforeChange(seat, change.name);
-        save(change.name, seat, !isMysql);
-        wrong.put(change.name, valueOf(change));
-      }
-    }
-    if (!wrong.isEmpty()) {
-      settings().write(wrong, true);
-      actual.putAll(wanted);
-      lasting.putAll(isMysql ? wanted : Map.of());
-    }
-  }
-
-  /** Reads a setting that a seat is about to replace, if anyone may need it again. */
-  private void save(String name, Seat by, boolean isLocal) throws SQLException {
-    Change old = actual.get(name);
-    if (old == null) {
-      if (!isLocal && by != owner && !base.containsKey(name)) {
-        base.put(name, read(name, false));
-      }
-    } else if (old.seat == by ? isLocal && !old.isLocal && !old.isRead : isNeeded(old.seat)) {
-      know(old, read(name, true));
-    }
-  }
-
-  private boolean isNeeded(Seat seat) {
-    return seat == owner || !seat.isClosed;
-  }
-
-  /** Records the changes of a successful call. The seat was taken in the scope {@code origin}. */
-  void after(Seat seat, List<Step> steps, boolean isSql, Scope origin) {
-    seat.ran(steps, isSql, seat == owner);
-    chosen.keySet().removeIf(one -> one != seat && !isNeeded(one));
-    for (Step step : steps) {
-      if (step.action() == Action.SAVEPOINT) {
-        savepointSet(step.name(), seat);
-      } else if (step.action() == Action.ROLL_BACK) {
-        rolledBack(step.name(), seat);
-      }
-      for (String name : namesOf(step)) {
-        Change old = step.action() == Action.SET ? lastingOf(seat, name) : null;
-        if (old != null) {
-          old.isReplaced = true;
-        }
-        Change change = add(seat, name);
-        change.time = ++time;
-        change.isHooked = seat.isBeingSetUp;
-        change.isLocal = step.action() == Action.SET_LOCAL;
-        actual.put(name, change);
-        if (!change.isLocal) {
-          change.setUpIn = seat.hasWorked ? null : origin;
-          lasting.put(name, change);
-        }
-      }
-    }
-    readWhatMayGetLost(seat);
-  }
-
-  /** Reads the new values that may be needed later, before a failed statement prevents that. */
-  private void readWhatMayGetLost(Seat seat) {
-    boolean mayBeUndone = withSavepoints.stream().anyMatch(one -> one != seat);
-    try {
-      for (Change change : actual.values()) {
-        boolean isCarried = seat != owner && !change.isLocal;
-        if (change.seat == seat && !change.isRead && (isCarried || mayBeUndone)) {
-          know(change, read(change.name, true));
-        }
+      branch.checkStatements();
+      Map<String, String> now = read();
+      var other = ended.stream().filter(one -> !difference(one, now).isEmpty()).findFirst();
+      if (other.isPresent()
+          && !Settings.pairs(branch.connection(), HAS_DEFERRED_TRIGGERS).isEmpty()) {
+        compare(other.get(), now, "the deferred triggers of earlier work need", name -> true);
       }
     } catch (SQLException e) {
-      throw branch.explain(e);
-    }
-  }
-
-  /** Notes the settings at a savepoint. For a child's, the key is its depth and the seat null. */
-  void savepointSet(Object key, Seat by) {
-    if (branch instanceof PostgresBranch) {
-      savepoints.put(key, new Savepoint(time, Map.copyOf(actual), Map.copyOf(lasting)));
-      if (by != null) {
-        withSavepoints.add(by);
-      }
-    }
-  }
-
-  /** A seat's rollback undoes only its own changes. */
-  void rolledBack(Object key, Seat by) {
-    undone(savepoints.get(key), change -> change.seat == by);
-  }
-
-  /** Undoes a child's changes, but keeps the set-up of seats taken in it: nobody repeats that. */
-  void childAborted(int depth) {
-    undone(savepoints.get(depth), change -> change.setUpIn == null || change.setUpIn.depth < depth);
-  }
-
-  private void undone(Savepoint savepoint, Predicate<Change> isUndone) {
-    if (savepoint == null) {
-      return;
-    }
-    checks.undone();
-    actual = new HashMap<>(savepoint.actual);
-    lasting = new HashMap<>(savepoint.lasting);
-    for (Map<String, Change> changes : chosen.values()) {
-      for (Change last : new ArrayList<>(changes.values())) {
-        Change kept = newest(last, one -> one.time <= savepoint.time || !isUndone.test(one));
-        if (kept != last) {
-          changes.compute(last.name, (name, old) -> kept);
-          tellSeat(last.seat, last.name);
-        }
-      }
+      throw Branch.sqlState(e).equals("25P02") ? branch.explain(e) : unread(e);
     }
   }
 
   /**
-   * Cleans the session up after the transaction. A seat that is still open can no longer reset the
-   * session, so its settings are taken back. The owner's settings are restored.
+   * Follows the end of the transaction. It returns whether the connection keeps a setting that the
+   * application will not reset on it, so that it must be closed.
    */
-  void end(boolean hasRolledBack) throws SQLException {
-    if (hasRolledBack && !isMysql) {
-      undone(new Savepoint(0, Map.of(), Map.of()), change -> change.setUpIn == null);
-      return;
+  boolean isSpoiled(boolean hasRolledBack) {
+    if (inForce.isEmpty()) {
+      return false;
     }
-    Map<String, String> wrong = new HashMap<>();
-    // A failed transaction has refused the application's own reset.
+    boolean isVerified = isUnread && lender != null && checked.containsKey(lender.seat);
+    boolean isHeld = lender != null && !lender.isFrameworks && !lender.seat.isClosed;
+    forEachSince(0, change -> change.hasEnded = true);
+    if (hasRolledBack && !settings.isMysql) {
+      takeBack(openedAt, change -> !change.isSetUp);
+    }
+    inForce.replaceAll((name, change) -> {
+      Change lasting = change;
+      while (lasting != null && !lasting.isLasting()) {
+        lasting = lasting.covered;
+      }
+      return lasting;
+    });
+    inForce.values().removeIf(Objects::isNull);
+    Map<String, Change> own = lender == null ? Map.of() : lender.seat.wanted();
     boolean hasFailed = hasRolledBack && branch.state.isDoomed();
-    for (Change left : lasting.values()) {
-      if (left.seat != owner
-          && (!left.seat.isClosed || left.isReplaced || left.isHooked || hasFailed)) {
-        wrong.put(left.name, base.get(left.name));
-      }
-    }
-    for (String name : chosen.getOrDefault(owner, Map.of()).keySet()) {
-      Change own = lastingOf(owner, name);
-      if (own != null && own != lasting.get(name)) {
-        wrong.put(name, valueOf(own));
-      }
-    }
-    if (!wrong.isEmpty()) {
-      settings().write(wrong, false);
-      settings().commit();
-    }
-  }
-
-  private List<String> namesOf(Step step) {
-    if (!step.sets()) {
-      return List.of();
-    }
-    return step.name().equals(SettingTexts.ALL)
-        ? actual.keySet().stream()
-            .filter(name -> !name.matches("role|session_authorization"))
-            .toList()
-        : List.of(step.name());
-  }
-
-  private Change add(Seat seat, String name) {
-    Change change = new Change();
-    change.seat = seat;
-    change.name = name;
-    change.earlier = chosen.computeIfAbsent(seat, unused -> new HashMap<>()).put(name, change);
-    return change;
-  }
-
-  private void know(Change change, String value) {
-    change.value = value;
-    change.isRead = true;
-    if (!change.isLocal) {
-      tellSeat(change.seat, change.name);
-    }
-  }
-
-  private void tellSeat(Seat seat, String name) {
-    Change change = lastingOf(seat, name);
-    if (seat != owner && change != null && change.isRead) {
-      seat.carry(name, change.value);
-    } else if (seat != owner) {
-      seat.forget(name);
-    }
-  }
-
-  private Change lastingOf(Seat seat, String name) {
-    return newest(chosen.getOrDefault(seat, Map.of()).get(name), one -> !one.isLocal);
-  }
-
-  private static Change newest(Change last, Predicate<Change> fits) {
-    Change change = last;
-    while (change != null && !fits.test(change)) {
-      change = change.earlier;
-    }
-    return change;
-  }
-
-  private static String valueOf(Change change) throws SQLException {
-    if (!change.isRead) {
-      throw new SQLException(change.name + " was replaced before it could be read");
-    }
-    return change.value;
-  }
-
-  private String read(String name, boolean exists) throws SQLException {
-    return lacksSnapshot() ? settings().show(name, exists) : settings().read(name);
+    return inForce.values().stream()
+        .filter(one -> one.time > openedAt && !checkout.containsValue(one))
+        .filter(one -> !own.containsKey(one.name) || (hasFailed && !isHeld))
+        .anyMatch(one -> isHeld ? !isVerified : !one.isHooked && (hasFailed || !one.seat.isClosed));
   }
 }

@@ -1,11 +1,13 @@
 package covenant.jta;
 
+import jakarta.transaction.RollbackException;
+import java.lang.reflect.InvocationHandler;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import covenant.jta.Shop.Driver;
-import covenant.testing.Servers;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.ArrayList;
@@ -14,11 +16,10 @@ import java.util.Random;
 import java.util.UUID;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
 
-/** Each connection keeps the schema, the role and the variables that it has set. */
+/** A statement has the schema, the role and the variables of its connection, or is refused. */
 class TenantsTest extends WithItems {
   private static String sql(Connection connection, String text) throws SQLException {
     try (var statement = connection.createStatement()) {
@@ -65,37 +66,102 @@ class TenantsTest extends WithItems {
     }
   }
 
-  private static List<String> play(Driver driver, List<Connection> connections, int round)
+  /** Three connections set something, and work in turn. Those of a uniform program set the same. */
+  private static void play(Driver driver, DataSource pool, int seed, List<String> seen)
       throws SQLException {
-    Random random = new Random(round);
-    for (int at = 0; round == 0 && at < 9; at++) {
-      change(driver, connections.get(at / 3), at % 3, at / 3);
+    Random random = new Random(seed);
+    int way = seed / 2 % 5;
+    int usual = random.nextInt(3);
+    try (Connection red = pool.getConnection();
+        Connection blue = pool.getConnection();
+        Connection green = pool.getConnection()) {
+      List<Connection> all = List.of(red, blue, green);
+      List<Connection> begun = new ArrayList<>();
+      for (int step = 0; step < 6; step++) {
+        Connection one = all.get(random.nextInt(3));
+        boolean isOdd = seed % 2 == 1 && random.nextInt(4) == 0;
+        if (begun.contains(one) == isOdd) {
+          change(driver, one, isOdd ? random.nextInt(5) : way, isOdd ? random.nextInt(3) : usual);
+        }
+        begun.add(one);
+        seen.add(see(driver, one));
+      }
     }
-    List<String> seen = new ArrayList<>();
-    for (int step = 0; step < 25; step++) {
-      change(driver, connections.get(random.nextInt(3)), random.nextInt(5), random.nextInt(3));
-      seen.add(see(driver, connections.get(random.nextInt(3))));
-    }
-    return seen;
   }
 
   @ParameterizedTest
   @EnumSource
-  void statementsSeeWhatTheyWouldWithAPlainPool(Driver driver) throws Exception {
-    try (Shop shop = driver.shop(3)) {
-      DataSource pool = shop.pool(driver == Driver.PGJDBC ? Shop.ORDERS : driver.stockUrl, 3);
-      List<Connection> plain = new ArrayList<>();
-      List<Connection> ours = new ArrayList<>();
-      for (int at = 0; at < 3; at++) {
-        plain.add(pool.getConnection());
-        ours.add(shop.connection(driver.database));
-      }
-      for (int round = 0; round < 4; round++) {
+  void statementsSeeWhatTheyWouldWithAPlainPoolOrAreRefused(Driver driver) throws Exception {
+    int refused = 0;
+    for (int seed = 0; seed < 20; seed++) {
+      try (Shop shop = driver.shop()) {
+        List<String> plain = new ArrayList<>();
+        List<String> ours = new ArrayList<>();
+        play(driver, shop.pool(driver == Driver.PGJDBC ? Shop.ORDERS : driver.stockUrl, 3), seed, plain);
         shop.jta.begin();
-        assertEquals(play(driver, plain, round), play(driver, ours, round));
-        shop.jta.commit();
-        assertEquals(see(driver, plain.get(round % 3)), see(driver, ours.get(round % 3)));
+        try {
+          play(driver, shop.covenant.dataSource(driver.database), seed, ours);
+          shop.jta.commit();
+          assertEquals(plain, ours, "seed " + seed);
+        } catch (SQLException e) {
+          shop.jta.rollback();
+          assertEquals("OTHER_SETTINGS 1", Errors.reason(e) + " " + seed % 2, e.toString());
+          assertEquals(plain.subList(0, ours.size()), ours, "seed " + seed);
+          refused++;
+        }
       }
+    }
+    assertTrue(refused > 0);
+  }
+
+  @Test
+  void theErrorNamesTheSettingBothValuesAndTheCure() throws Throwable {
+    try (Shop shop = Driver.PGJDBC.shop()) {
+      shop.jta.begin();
+      for (String statement : List.of("SET LOCAL app.tenant = red", "SELECT 1", "SET LOCAL app.tenant = blue")) {
+        shop.sql("orders", statement);
+      }
+      String said = assertThrows(SQLException.class, () -> shop.sql("orders", "SELECT 1")).getMessage();
+      assertTrue(said.contains("app.tenant is 'blue', but earlier work had 'red'; use a"), said);
+      assertThrows(RollbackException.class, shop.jta::commit);
+    }
+  }
+
+  @Test
+  void aDataSourceOfAnUnknownClassIsAskedForEachConnection() throws Exception {
+    try (Shop shop = Driver.PGJDBC.shop()) {
+      DataSource pool = shop.pool(Shop.ORDERS, 2);
+      String[] tenant = {"pg_catalog"};
+      InvocationHandler choosing =
+          (self, method, arguments) -> {
+            Object result = method.invoke(pool, arguments);
+            if (result instanceof Connection connection) {
+              connection.setSchema(tenant[0]);
+            }
+            return result;
+          };
+      DataSource source = shop.covenant.dataSource("hooked", Recorder.proxy(DataSource.class, choosing));
+      shop.jta.begin();
+      for (int at = 0; at < 2; at++) {
+        assertEquals("pg_catalog", sql(source.getConnection(), "SELECT current_schema"));
+      }
+      tenant[0] = "public";
+      var error = assertThrows(SQLException.class, () -> sql(source.getConnection(), "SELECT 1"));
+      assertTrue(error.getMessage().contains("its connection has 'public'"), error.getMessage());
+      shop.jta.rollback();
+    }
+  }
+
+  @Test
+  void aHeldConnectionKeepsWhatItHasSetInATransaction() throws Exception {
+    try (Shop shop = Driver.PGJDBC.shop(2);
+        Connection one = shop.connection("orders");
+        Connection two = shop.connection("orders")) {
+      shop.jta.begin();
+      sql(one, "SET app.tenant = red");
+      sql(two, "SET app.tenant = red");
+      shop.jta.commit();
+      assertEquals("redred", sql(one, "SHOW app.tenant") + sql(two, "SHOW app.tenant"));
     }
   }
 
@@ -105,7 +171,6 @@ class TenantsTest extends WithItems {
     try (Shop shop = driver.shop()) {
       String before;
       try (Connection first = shop.connection(driver.database)) {
-        change(driver, first, 3, 2);
         before = see(driver, first);
       }
       shop.jta.begin();
@@ -115,58 +180,6 @@ class TenantsTest extends WithItems {
       }
       shop.jta.commit();
       assertEquals(before, see(driver, shop.connection(driver.database)));
-    }
-  }
-
-  /** Each of three connections writes to its own table, whose trigger notes its settings. */
-  private static String book(DataSource pool, int seed, Executable commit) throws Throwable {
-    Random random = new Random(seed);
-    try (Connection red = pool.getConnection();
-        Connection blue = pool.getConnection();
-        Connection green = pool.getConnection()) {
-      List<Connection> all = List.of(red, blue, green);
-      for (Connection one : all) {
-        sql(one, random.nextBoolean() ? "RESET ROLE" : "SET ROLE pg_read_all_stats");
-        sql(one, "SET app.tenant = 't" + random.nextInt(3) + "'");
-      }
-      for (int step = 0; step < 6; step++) {
-        int at = random.nextInt(3);
-        String insert = "INSERT INTO late.t" + at + " DEFAULT VALUES";
-        sql(all.get(at), random.nextBoolean() ? insert : "SELECT 1");
-      }
-      commit.execute();
-    }
-    return Servers.sql("orders", "DELETE FROM late.seen RETURNING line").stream()
-        .sorted()
-        .toList()
-        .toString();
-  }
-
-  @Test
-  void deferredTriggersSeeWhatTheyWouldWithAPlainPool() throws Throwable {
-    String table =
-        """
-        CREATE TABLE late.t%1$d (); CREATE CONSTRAINT TRIGGER t%1$d AFTER INSERT ON late.t%1$d
-        INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION late.note();\
-        """;
-    Servers.sql(
-        "orders",
-        """
-        DROP SCHEMA IF EXISTS late CASCADE; CREATE SCHEMA late; CREATE TABLE late.seen (line text);
-        CREATE FUNCTION late.note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO late.seen
-        VALUES (concat(TG_NAME, current_user, current_setting('app.tenant'))); RETURN NULL; END $$;
-        %s %s %s GRANT USAGE ON SCHEMA late TO PUBLIC; GRANT ALL ON ALL TABLES IN SCHEMA late TO PUBLIC\
-        """
-            .formatted(table.formatted(0), table.formatted(1), table.formatted(2)));
-    try (Shop shop = Driver.PGJDBC.shop()) {
-      DataSource plain = shop.pool(Shop.ORDERS, 3);
-      for (int seed = 0; seed < 20; seed++) {
-        String expected = book(plain, seed, () -> {});
-        shop.jta.begin();
-        assertEquals(expected, book(shop.covenant.dataSource("orders"), seed, shop.jta::commit));
-      }
-    } finally {
-      Servers.sql("orders", "DROP SCHEMA late CASCADE");
     }
   }
 
@@ -189,36 +202,31 @@ class TenantsTest extends WithItems {
   }
 
   @Test
-  void aRollbackUndoesOnlyItsOwnSettings() throws Exception {
+  void oneConnectionHasTheServersRulesAndKeepsItsSetUp() throws Exception {
     try (Shop shop = Driver.PGJDBC.shop()) {
       shop.jta.begin();
-      Connection one = shop.connection("orders");
-      Connection two = shop.connection("orders");
-      sql(one, "SET app.tenant = a");
-      sql(one, "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE");
-      var savepoint = one.setSavepoint();
-      sql(one, "SET app.tenant = undone");
-      sql(two, "SET LOCAL app.tenant = b");
-      one.rollback(savepoint);
       Nested child = shop.covenant.transaction().beginNested(null);
-      Connection three = shop.connection("orders");
-      sql(three, "SET app.tenant = c");
-      sql(one, "SET app.tenant = undone");
+      Connection one = shop.connection("orders");
+      sql(one, "SET app.tenant = a");
       child.close();
-      String show = "SHOW app.tenant";
-      assertEquals("bac", sql(two, show) + sql(one, show) + sql(three, show));
+      assertEquals("a", sql(one, "SHOW app.tenant"));
+      var savepoint = one.setSavepoint();
+      sql(one, "SET app.tenant = b");
+      assertEquals("b", sql(one, "SHOW app.tenant"));
+      one.rollback(savepoint);
+      assertEquals("a", sql(one, "SHOW app.tenant"));
     }
   }
 
   @Test
-  void aLocalSettingIsSharedAndCostsNothing() throws Exception {
+  void aClosedConnectionsSettingStaysAsInJtaAndCostsNothing() throws Exception {
     try (var tap = Driver.PGJDBC.tap();
         Shop shop = Driver.PGJDBC.shopBehind(tap)) {
       shop.jta.begin();
       Connection mapper = shop.connection("orders");
       tap.takeRequests();
       shop.sql("orders", "SET LOCAL search_path = pg_catalog");
-      assertEquals("pg_catalog", mapper.getSchema());
+      assertEquals("pg_catalog", sql(mapper, "SELECT current_schema"));
       shop.jta.commit();
       assertFalse(tap.takeRequests().matches("(?s).*search_path.*search_path.*"));
     }

@@ -8,6 +8,7 @@ import covenant.jta.http.CovenantFilter;
 import covenant.spring.core.Callbacks;
 import covenant.spring.core.Mode;
 import covenant.spring.core.PoolOrigin;
+import covenant.spring.core.PoolSettings;
 import io.micrometer.core.instrument.FunctionCounter;
 import io.micrometer.core.instrument.binder.MeterBinder;
 import jakarta.servlet.DispatcherType;
@@ -78,7 +79,7 @@ public final class CovenantAutoConfiguration {
       Environment environment,
       ConfigurableListableBeanFactory beans) {
     Covenant.Builder builder = Covenant.builder(client).keysIn(properties.keysIn());
-    builder.connectionSettings(Wiring.of(environment).connectionSettings());
+    Wiring.of(environment).sameSettings().forEach(builder::sameSettings);
     // The defaults apply only to global transactions, and a given value applies to all.
     if (Binder.get(environment).bind("covenant.timeout", String.class).isBound()) {
       builder.timeout(properties.timeout());
@@ -87,6 +88,7 @@ public final class CovenantAutoConfiguration {
       builder.lockTimeout(properties.lockTimeout());
     }
     Covenant covenant = builder.build();
+    covenant.transactionManager().setSettingsHook(new PoolSettings());
     mode.start(covenant.transactionManager());
     pools.byName.forEach((name, pool) -> {
       if (!DatabaseBeans.isReplaced(beans, name)) {

@@ -1,6 +1,5 @@
 package covenant.spring;
 
-import covenant.jta.ConnectionSettings;
 import java.util.HashSet;
 import java.util.Map;
 import java.util.Set;
@@ -35,8 +34,8 @@ import org.springframework.core.env.SystemEnvironmentPropertySource;
  * @param broker A name for the JMS broker that Spring Boot configures, which then takes part
  *     through XA. All replicas must give the same one.
  * @param brokerPool Settings of the broker's JmsPoolXAConnectionFactory, such as max-connections.
- * @param connectionSettings With 'separate', each connection of a transaction keeps the schema,
- *     role and variables that it has set. With 'shared', what any connection sets holds for all.
+ * @param sameSettings The databases whose DataSource gives all connections of a transaction the
+ *     same schema, role and variables, so that it is not asked for each.
  */
 @ConfigurationProperties(CovenantProperties.PREFIX)
 record Wiring(
@@ -48,7 +47,7 @@ record Wiring(
     @DefaultValue Set<String> xa,
     String broker,
     Map<String, String> brokerPool,
-    @DefaultValue("separate") ConnectionSettings connectionSettings) {
+    @DefaultValue Set<String> sameSettings) {
   static Wiring of(Environment environment) {
     return Binder.get(environment).bindOrCreate(CovenantProperties.PREFIX, Wiring.class);
   }

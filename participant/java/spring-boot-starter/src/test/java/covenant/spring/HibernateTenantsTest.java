@@ -1,6 +1,7 @@
 package covenant.spring;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.zaxxer.hikari.HikariDataSource;
 import covenant.jta.Covenant;
@@ -12,7 +13,8 @@ import javax.sql.DataSource;
 import org.hibernate.Session;
 import org.hibernate.SessionFactory;
 import org.hibernate.engine.jdbc.connections.spi.AbstractDataSourceBasedMultiTenantConnectionProviderImpl;
-import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.context.annotation.Bean;
@@ -20,7 +22,7 @@ import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 
-/** Hibernate chooses a schema when it takes a connection, and resets it only after the commit. */
+/** Hibernate chooses a schema when it takes a connection, and resets it when it gives that back. */
 class HibernateTenantsTest {
   private static final String SCHEMA = "SELECT current_schema";
 
@@ -85,40 +87,47 @@ class HibernateTenantsTest {
     return factory.withOptions().tenantIdentifier(tenant).openSession();
   }
 
-  private static void check(Session session) {
+  private static Void check(Session session) {
     assertThat(session.createNativeQuery(SCHEMA, String.class).getSingleResult())
         .isEqualTo(session.getTenantIdentifierValue());
+    return null;
   }
 
-  @Test
-  void eachSessionKeepsItsTenantAndThePoolGetsNone() {
+  @ParameterizedTest
+  @ValueSource(strings = {"local", "jta"})
+  void oneTenantPassesTwoAreRefusedAndThePoolGetsNone(String mode) {
     new ApplicationContextRunner()
         .withConfiguration(AutoConfigurations.of(CovenantAutoConfiguration.class))
         .withUserConfiguration(Application.class)
         .withPropertyValues(
             "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
-            "covenant.mode=local",
+            "covenant.mode=" + mode,
             "covenant.primary=orders")
         .run(context -> {
           var factory = context.getBean(EntityManagerFactory.class).unwrap(SessionFactory.class);
           var jdbc = new JdbcTemplate(context.getBean(DataSource.class));
-          try (Session first = open(factory, "pg_catalog")) {
-            context
-                .getBean(Covenant.class)
-                .run(
-                    null,
-                    tx -> {
-                      check(first);
-                      try (Session second = open(factory, "information_schema")) {
-                        check(second);
-                      }
-                      check(first);
-                      return null;
-                    });
-            assertThat(jdbc.queryForObject(SCHEMA, String.class)).isEqualTo("public");
-            check(first);
+          Covenant covenant = context.getBean(Covenant.class);
+          for (int twice = 0; twice < 2; twice++) {
+            covenant.run(null, tx -> visit(factory, "pg_catalog", "pg_catalog"));
+          }
+          assertThatThrownBy(() -> covenant.run(null, tx -> visit(factory, "pg_catalog", "information_schema")))
+              .hasStackTraceContaining("search_path is 'information_schema', but earlier work had 'pg_catalog'");
+          assertThat(jdbc.queryForObject(SCHEMA, String.class)).isEqualTo("public");
+          try (Session held = open(factory, "pg_catalog")) {
+            covenant.run(null, tx -> check(held));
+            check(held);
           }
           assertThat(jdbc.queryForObject(SCHEMA, String.class)).isEqualTo("public");
         });
+  }
+
+  private static Void visit(SessionFactory factory, String... tenants) {
+    for (String tenant : tenants) {
+      try (Session session = open(factory, tenant)) {
+        check(session);
+        check(session);
+      }
+    }
+    return null;
   }
 }

@@ -95,7 +95,7 @@ class StartUpTest {
           covenant.beans.stock=pool | covenant.mode is not set
           covenant.follow-threads=false | [covenant.follow-threads]; correct or remove
           covenant.databases.orders.user=shop | [covenant.databases.orders.user]; correct or remove
-          covenant.connection-settings=strict | covenant.connection-settings
+          covenant.connection-settings=shared | covenant.connection-settings
           covenant.timeout=0 | the timeout is
           covenant.databases.stock.url=mysql://127.0.0.1/stock | covenant.databases.stock.url must begin with jdbc:
           covenant.databases.stock.url=jdbc:mysql://127.0.0.1/stock | add the dependency com.mysql:mysql-connector-j

@@ -108,11 +108,14 @@ class Steps {
   }
 
   private void runOnOwnConnection(Step step) {
+    Runnable end = covenant.transactionManager().beginMethod(source -> true);
     try (Connection connection = covenant.dataSource(step.session()).getConnection()) {
       var jdbc = new JdbcTemplate(new SingleConnectionDataSource(connection, true));
       step.inner().forEach(one -> jdbc.execute(one.sql()));
     } catch (SQLException e) {
       throw new IllegalStateException(e);
+    } finally {
+      end.run();
     }
   }
 

@@ -49,9 +49,6 @@ public class TestService {
     properties.put("server.shutdown", "immediate");
     properties.put("covenant.endpoint", variable(environment, "COVENANT_ENDPOINT"));
     properties.put("covenant.keys-in", "orders");
-    properties.put(
-        "covenant.connection-settings",
-        environment.getOrDefault("CONNECTION_SETTINGS", "separate"));
     database(properties, "orders", URI.create(variable(environment, "ORDERS_URL")));
     database(properties, "stock", URI.create(variable(environment, "STOCK_URL")));
     SpringApplication application = new SpringApplication(TestService.class);

@@ -37,6 +37,7 @@ public abstract class JoinedMethod {
   /** Null if the method uses sessions that are on the thread already. */
   private Runnable resumeOuter;
 
+  private final Runnable endSettings;
   private Runnable restoreFlushMode = () -> {};
   private boolean hasLeft;
 
@@ -50,6 +51,7 @@ public abstract class JoinedMethod {
     this.transaction = transactions.getTransaction();
     this.manager = manager;
     this.definition = definition;
+    this.endSettings = transactions.beginMethod(ours -> Routes.leadsTo(manager.source(), ours));
   }
 
   /**
@@ -163,6 +165,7 @@ public abstract class JoinedMethod {
           fail();
         }
       } finally {
+        endSettings.run();
         close();
       }
     }

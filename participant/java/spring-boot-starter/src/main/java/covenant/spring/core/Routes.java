@@ -1,6 +1,7 @@
 package covenant.spring.core;
 
 import covenant.jta.CovenantDataSource;
+import covenant.jta.SettingsHook;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.Objects;
@@ -15,37 +16,13 @@ public final class Routes {
   static final boolean HAS_DYNAMIC =
       ClassUtils.isPresent("com.baomidou.dynamic.datasource.DynamicRoutingDataSource", null);
 
-  /** The classes of pools and drivers, each of which leads to one database. */
-  private static final List<String> POOLS =
-      List.of(
-          "com.alibaba.druid.pool.DruidDataSource",
-          "com.mchange.v2.c3p0.",
-          "com.mysql.",
-          "com.zaxxer.hikari.",
-          "covenant.jta.",
-          "io.agroal.",
-          "oracle.",
-          "org.apache.commons.dbcp2.",
-          "org.apache.tomcat.",
-          "org.h2.",
-          "org.mariadb.",
-          "org.postgresql.",
-          "org.springframework.jdbc.datasource.AbstractDriverBasedDataSource",
-          "org.springframework.jdbc.datasource.embedded.",
-          "org.vibur.");
-
   private Routes() {}
 
   /** Whether a data source is of a kind that is known to be no router. */
   public static boolean isPool(DataSource source) {
     Object pool = HAS_DYNAMIC ? DynamicRouter.withoutWrapper(plain(source)) : plain(source);
     return Stream.<Class<?>>iterate(pool.getClass(), Objects::nonNull, Class::getSuperclass)
-        .anyMatch(Routes::isPool);
-  }
-
-  /** Whether this very class is one of a known pool or driver. */
-  public static boolean isPool(Class<?> type) {
-    return POOLS.stream().anyMatch(type.getName()::startsWith);
+        .anyMatch(SettingsHook::isPool);
   }
 
   /**

@@ -46,11 +46,6 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
     }
   }
 
-  @Override
-  public SetUp setUpOf(DataSource pool) {
-    return PoolSetUp.of(pool);
-  }
-
   static void begin(Owner owner, Runnable step) {
     with(BEGINNING, owner, step);
   }
