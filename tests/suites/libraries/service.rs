@@ -1,8 +1,8 @@
 //! Starts a library's test service, and sends it scripts.
 //!
 //! A service reads `COVENANT_ENDPOINT`, `ORDERS_URL`, `STOCK_URL` and `LISTEN` from its environment, and keeps its keys in
-//! "orders". `CONNECTION_SETTINGS` is the library's option of that name, and only with it the service needs to take the step
-//! `session`. It serves requests concurrently, and answers `GET /ready` with 200 once it can serve.
+//! "orders". Only with `HAS_SESSIONS` does it need to take the step `session`.
+//! It serves requests concurrently, and answers `GET /ready` with 200 once it can serve.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -129,15 +129,14 @@ impl Service {
         Self::spawn(language.command().await?, line, other, urls).await
     }
 
-    /// Like [`Service::start`], with this value of `connection_settings` and this URL of "orders".
+    /// Like [`Service::start`], with the step `session` and this URL of "orders".
     pub(crate) async fn start_with_sessions(
         language: Language,
         databases: &Databases,
-        choice: &str,
         orders: String,
     ) -> Result<Self> {
         let line = Proxy::start(databases.coordinator.launch().address()).await?;
-        let command = language.command().await?.env("CONNECTION_SETTINGS", choice);
+        let command = language.command().await?.env("HAS_SESSIONS", "1");
         Self::spawn(command, line, None, [orders, databases.stock.url()]).await
     }
 

@@ -23,7 +23,8 @@ BOOKS = f"""
     CREATE CONSTRAINT TRIGGER late AFTER INSERT ON books.late INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION books.note();
     CREATE FUNCTION books.become(text) RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.tenant', $1, true) $$;
     GRANT USAGE ON SCHEMA books TO PUBLIC; GRANT ALL ON ALL TABLES IN SCHEMA books TO PUBLIC"""
-GRANTS = "GRANT USAGE ON SCHEMA covenant_agent TO pg_read_all_stats; GRANT ALL ON ALL TABLES IN SCHEMA covenant_agent TO pg_read_all_stats"
+GRANTS = """GRANT USAGE ON SCHEMA covenant_agent TO pg_read_all_stats;
+    GRANT ALL ON ALL TABLES IN SCHEMA covenant_agent TO pg_read_all_stats"""
 
 
 def choosing(tenant, is_local=False, database="orders"):

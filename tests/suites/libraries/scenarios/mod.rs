@@ -145,9 +145,8 @@ const SCENARIOS: &[(&str, Scenario)] = named![
 const NOT_FOR_RUST: &[(&str, Scenario)] = named![
     single::a_cancelled_wait_for_a_standby_is_no_success,
     tenants::only_a_program_that_changes_a_setting_pays,
-    tenants::a_deferred_trigger_sees_the_settings_of_its_statements,
-    tenants::a_trigger_with_two_tenants_is_refused,
-    tenants::a_shared_block_is_one_session,
+    tenants::one_tenant_commits_with_its_deferred_triggers,
+    tenants::other_settings_are_refused_with_both_values,
 ];
 const ONLY_FOR_RUST: &[(&str, Scenario)] =
     named![single::without_warnings_a_cancelled_wait_for_a_standby_passes_for_a_success,];

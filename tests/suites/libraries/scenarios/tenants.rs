@@ -1,6 +1,6 @@
 //! The rules of docs/internals/tenants.md. Each library's own tests have its pools' hooks, which differ too much.
 
-use covenant_tests::databases::{Database, ORDERS, STOCK, USER};
+use covenant_tests::databases::{Database, ORDERS, STOCK};
 use covenant_tests::faults::proxy::Proxy;
 use covenant_tests::prelude::*;
 
@@ -28,18 +28,16 @@ const PLAIN: &str = "INSERT INTO books.plain DEFAULT VALUES";
 const LOOK: &str = "INSERT INTO books.seen VALUES (concat('look ', current_setting('app.tenant', true)))";
 const RED: &str = "SET LOCAL app.tenant = 'red'";
 const BLUE: &str = "SELECT set_config('app.tenant', 'blue', true)";
-/// In Java, a connection shares what it has not set.
-const NOBODY: &str = "SET LOCAL app.tenant = ''";
+const ALSO_RED: &str = "SELECT set_config('app.tenant', 'red', true)";
 const WEAK: &str = "SET LOCAL ROLE pg_read_all_stats";
-const OWN_ROLE: &str = "SET LOCAL ROLE NONE";
 
 fn sessions(start: Script, all: &[&[&str]]) -> Script {
     all.iter().fold(start, |script, one| script.session(ORDERS, one))
 }
 
-async fn start(stage: &Stage, choice: &str, orders: String) -> Result<Service> {
+async fn start(stage: &Stage, orders: String) -> Result<Service> {
     stage.shop.databases.orders.run(BOOKS).await?;
-    Service::start_with_sessions(stage.language, &stage.shop.databases, choice, orders).await
+    Service::start_with_sessions(stage.language, &stage.shop.databases, orders).await
 }
 
 async fn has_seen(orders: &Database, expected: &[&str]) -> Result<()> {
@@ -57,12 +55,15 @@ async fn has_seen(orders: &Database, expected: &[&str]) -> Result<()> {
 
 pub(super) async fn only_a_program_that_changes_a_setting_pays(stage: &mut Stage) -> Result<()> {
     let (orders, mut wire) = (stage.shop.databases.orders.clone(), Wire::default());
-    let service = start(stage, "separate", wire.connect(&orders).await?).await?;
-    let catalogs = "SELECT ON pg_proc, pg_policy, pg_constraint";
+    let service = start(stage, wire.connect(&orders).await?).await?;
+    let catalogs = "SELECT ON pg_proc, pg_policy";
     orders.admin(&format!("REVOKE {catalogs} FROM PUBLIC")).await?;
     // A pool and a driver ask their own questions when they connect.
     wire.settles(async || {
         let script = sessions(Script::default(), &[&[PLAIN], &[PLAIN], &[PLAIN]]);
+        service.run(&script.default_timeout()).is("committed").await?;
+        // Sessions that send the same setting need no comparison either.
+        let script = sessions(Script::default(), &[&[RED, PLAIN], &[RED, PLAIN]]);
         service.run(&script.default_timeout()).is("committed").await?;
         let sent = wire.take();
         ensure!(
@@ -72,13 +73,9 @@ pub(super) async fn only_a_program_that_changes_a_setting_pays(stage: &mut Stage
         Ok(())
     })
     .await?;
-    // One that does needs no right on the catalogs either.
-    let script = sessions(Script::default(), &[&[RED, LOOK], &[RED, LOOK]]);
+    // A comparison needs no right on the catalogs either.
+    let script = sessions(Script::default(), &[&[RED, LOOK], &[ALSO_RED, LOOK]]);
     service.run(&script).is("committed").await?;
-    // Without them, any write may have a deferred trigger.
-    let script = sessions(Script::default(), &[&[RED, LOOK], &[BLUE, LOOK]]);
-    let answer = service.run(&script).is("failed").await?;
-    contains(&answer.to_string(), &["OTHER_SETTINGS", "let PUBLIC read"])?;
     has_seen(&orders, &["look red", "look red"]).await?;
     orders.admin(&format!("GRANT {catalogs} TO PUBLIC")).await?;
 
@@ -92,23 +89,22 @@ pub(super) async fn only_a_program_that_changes_a_setting_pays(stage: &mut Stage
     has_seen(&orders, &["look red"]).await
 }
 
-pub(super) async fn a_deferred_trigger_sees_the_settings_of_its_statements(stage: &mut Stage) -> Result<()> {
+pub(super) async fn one_tenant_commits_with_its_deferred_triggers(stage: &mut Stage) -> Result<()> {
     let orders = stage.shop.databases.orders.clone();
-    let service = start(stage, "separate", orders.url()).await?;
-    let cases: [(&[&[&str]], &[&str]); 6] = [
-        (&[&[RED, A], &[NOBODY, PLAIN]], &["a red"]),
-        (&[&[NOBODY, A], &[RED, PLAIN]], &["a"]),
+    let service = start(stage, orders.url()).await?;
+    let cases: [(&[&[&str]], &[&str]); 4] = [
         (
-            &[&[RED, A], &[NOBODY, PLAIN], &[RED, A], &[BLUE, PLAIN]],
-            &["a red", "a red"],
+            &[&[RED, A], &[RED, B], &[ALSO_RED, LOOK]],
+            &["a red", "b red", "look red"],
         ),
-        (&[&[RED, A], &[BLUE, B], &[NOBODY, PLAIN]], &["a red", "b blue"]),
+        // One connection has the server's own rules.
         (
-            &[&[RED, WEAK, A], &[OWN_ROLE, BLUE, B]],
-            &["a red pg_read_all_stats", "b blue"],
+            &[&[RED, A, LOOK, BLUE, LOOK]],
+            &["a blue", "look blue", "look red"],
         ),
-        // As without Covenant, a session's triggers have the settings of its end.
-        (&[&[A, RED], &[BLUE, PLAIN]], &["a red"]),
+        (&[&[A, RED], &[RED, B]], &["a red", "b red"]),
+        // Without a deferred trigger, a setting that no work follows harms nobody.
+        (&[&[RED, LOOK, PLAIN], &[BLUE]], &["look red"]),
     ];
     for (all, expected) in cases {
         for start in [Script::default(), only(STOCK, "deferred")] {
@@ -117,64 +113,52 @@ pub(super) async fn a_deferred_trigger_sees_the_settings_of_its_statements(stage
         }
         stage.shop.expect_in(STOCK, "deferred");
     }
-
-    // The triggers of one table keep their order, also if they run before the commit.
-    let second = "CREATE CONSTRAINT TRIGGER b2 AFTER INSERT ON books.b INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION books.note()";
-    orders.run(second).await?;
-    let script = sessions(Script::default(), &[&[RED, B, B], &[BLUE, A]]);
+    let script = sessions(Script::default(), &[&[RED, WEAK, A], &[RED, WEAK, B]]);
     service.run(&script).is("committed").await?;
-    let order = orders
-        .rows("DELETE FROM books.seen RETURNING line")
-        .await?
-        .concat();
-    ensure!(
-        order == ["b red", "b2 red", "b red", "b2 red", "a blue"],
-        "they ran as {order:?}"
-    );
+    has_seen(&orders, &["a red pg_read_all_stats", "b red pg_read_all_stats"]).await?;
 
-    // The rows of an aborted child cause nothing.
-    let child = sessions(Script::default(), &[&[BLUE, A], &[NOBODY, A]]).fail();
-    let script = sessions(Script::default(), &[&[RED, A], &[NOBODY, PLAIN]]).nested("child", child);
-    service
-        .run(&sessions(script.swallowed(), &[&[NOBODY, PLAIN]]))
-        .is("committed")
-        .await?;
-    has_seen(&orders, &["a red"]).await?;
-
-    // Only a superuser may change this setting, and so undo it.
-    let (on, off) = ("SET LOCAL log_temp_files = 5", "SET LOCAL log_temp_files = 6");
-    orders.admin(&format!("ALTER ROLE {USER} SUPERUSER")).await?;
-    let script = sessions(
-        Script::default(),
-        &[&[on, WEAK, A], &[OWN_ROLE, off, WEAK, PLAIN]],
-    );
+    // An aborted child takes its settings and its rows with it.
+    let child = sessions(Script::default(), &[&[ALSO_RED, B]]).fail();
+    let script = sessions(Script::default(), &[&[RED, A]]).nested("child", child);
+    let script = sessions(script.swallowed(), &[&[RED, LOOK]]);
     service.run(&script).is("committed").await?;
-    orders.admin(&format!("ALTER ROLE {USER} NOSUPERUSER")).await?;
-    has_seen(&orders, &["a pg_read_all_stats"]).await?;
+    has_seen(&orders, &["a red", "look red"]).await?;
     stage.shop.settles().await
 }
 
-pub(super) async fn a_trigger_with_two_tenants_is_refused(stage: &mut Stage) -> Result<()> {
+pub(super) async fn other_settings_are_refused_with_both_values(stage: &mut Stage) -> Result<()> {
     let orders = stage.shop.databases.orders.clone();
-    let service = start(stage, "separate", orders.url()).await?;
-    for other in [BLUE, NOBODY] {
-        let script = sessions(write("two tenants"), &[&[RED, A], &[other, A]]);
-        let answer = service.run(&script).is("failed").await?;
+    let service = start(stage, orders.url()).await?;
+    let cases: [(&[&[&str]], &str); 6] = [
+        (
+            &[&[RED, A], &[BLUE, B]],
+            "app.tenant is 'blue', but earlier work had 'red'",
+        ),
+        (
+            &[&[A], &[RED, PLAIN]],
+            "app.tenant is 'red', but earlier work had the default",
+        ),
+        (&[&[RED, A], &[LOOK]], "app.tenant is 'red'"),
+        (
+            &[&[RED, A], &[RED, LOOK, BLUE, LOOK]],
+            "app.tenant is 'blue', but earlier work had 'red'",
+        ),
+        (&[&[RED, WEAK, A], &[RED, B]], "role is 'pg_read_all_stats'"),
+        (
+            &[&[RED, A], &[BLUE]],
+            "the deferred triggers of earlier work need 'red'",
+        ),
+    ];
+    for (all, said) in cases {
+        let answer = service
+            .run(&sessions(only(STOCK, "refused"), all))
+            .is("failed")
+            .await?;
         ensure!(answer["reason"] == "OTHER_SETTINGS", "the answer is {answer}");
+        contains(&answer.to_string(), &[said, "a transaction for each tenant"])?;
+        has_seen(&orders, &[]).await?;
     }
-    // Foreign keys never count.
-    let script = sessions(write("two tenants"), &[&[RED, A, PLAIN], &[BLUE, B, PLAIN]]);
-    service.run(&script).is("committed").await?;
-    has_seen(&orders, &["a red", "b blue"]).await?;
-    stage.shop.gained(&["two tenants"]).await
-}
-
-pub(super) async fn a_shared_block_is_one_session(stage: &mut Stage) -> Result<()> {
-    let orders = stage.shop.databases.orders.clone();
-    let service = start(stage, "shared", orders.url()).await?;
-    let script = sessions(Script::default(), &[&[RED, A], &[LOOK], &[BLUE]]);
-    service.run(&script).is("committed").await?;
-    has_seen(&orders, &["a blue", "look red"]).await
+    stage.shop.settles().await
 }
 
 pub(super) async fn a_tenant_with_its_own_database_commits(stage: &mut Stage) -> Result<()> {
@@ -201,6 +185,15 @@ pub(super) async fn a_tenant_with_its_own_database_commits(stage: &mut Stage) ->
         .run(&write("elsewhere"))
         .fails_with("WRONG_DATABASE")
         .await?;
+    // A tenant's database does not hide that.
+    let script = only(ORDERS, "elsewhere").sql(STOCK, "USE tenant_bare");
+    let script = script.insert(STOCK, "elsewhere");
+    elsewhere.run(&script).fails_with("WRONG_DATABASE").await?;
+    let script = Script::default()
+        .sql(STOCK, "USE tenant_bare")
+        .insert(STOCK, "elsewhere");
+    let script = script.insert(ORDERS, "elsewhere");
+    elsewhere.run(&script).fails_with("WRONG_DATABASE").await?;
     // Its connections return to the pool with the tenant's database, so the later transactions begin there.
     let service = Service::start(stage.language, &stage.shop.databases, None).await?;
     for tenant in [&bare, &copy] {

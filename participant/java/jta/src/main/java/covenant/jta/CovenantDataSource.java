@@ -112,6 +112,7 @@ public final class CovenantDataSource implements DataSource {
       if (seat.seatedIn != branch.sharing) {
         seat.seatedIn = branch.sharing;
         seat.origin = null;
+        seat.setUpAt = branch.sharing.methods;
         if (isFirst && own == null) {
           branch.sharing.first = seat;
         } else {

@@ -117,18 +117,22 @@ public final class CovenantTransactionManager
   public Runnable beginMethod(Predicate<DataSource> isItsOwn) {
     CovenantTransaction transaction = getTransaction();
     long since = Change.tick();
-    return () -> {
-      for (Branch branch : transaction == null ? List.<Branch>of() : transaction.core.branches()) {
-        if (isItsOwn.test(branch.source)) {
-          branch.use.lock();
-          try {
-            branch.sharing.end(since);
-          } finally {
-            branch.use.unlock();
-          }
+    forEachSharing(transaction, isItsOwn, Sharing::begin);
+    return () -> forEachSharing(transaction, isItsOwn, sharing -> sharing.end(since));
+  }
+
+  private static void forEachSharing(
+      CovenantTransaction transaction, Predicate<DataSource> isMeant, Consumer<Sharing> step) {
+    for (Branch branch : transaction == null ? List.<Branch>of() : transaction.core.branches()) {
+      if (isMeant.test(branch.source)) {
+        branch.use.lock();
+        try {
+          step.accept(branch.sharing);
+        } finally {
+          branch.use.unlock();
         }
       }
-    };
+    }
   }
 
   Runnable visitInFramework() {

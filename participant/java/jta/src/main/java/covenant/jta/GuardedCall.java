@@ -275,6 +275,7 @@ final class GuardedCall {
   private Object callWithSettings(Guard.Kind kind, String sql) throws Throwable {
     List<Sent> sent = guard.settingCalls.sentBy(name, arguments, sql);
     if (kind.isExecution() || !sent.isEmpty() || (branch.isStarted && readsCatalog())) {
+      branch.source.hooks.checkOutAgain(guard.handle, branch.sharing);
       branch.sharing.before(guard.handle, sent);
     }
     boolean hadWritten = branch.hasWritten;

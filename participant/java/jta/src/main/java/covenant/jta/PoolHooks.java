@@ -122,6 +122,17 @@ final class PoolHooks {
     }
   }
 
+  /** In JTA, the methods of several managers share the connection that is bound to the thread. */
+  void checkOutAgain(Handle handle, Sharing sharing) throws SQLException {
+    if (handle.seat.setUpAt != sharing.methods && code() != Code.NONE && handle.own == null) {
+      handle.seat.setUpAt = sharing.methods;
+      if (sharing.isJta() && isBound(handle)) {
+        sharing.renew(handle.seat);
+        checkOut(handle, null);
+      }
+    }
+  }
+
   private void runOnBranch(Handle handle) throws SQLException {
     Branch branch = handle.tie.branch();
     Connection guarded = Guard.connection(handle);

@@ -33,6 +33,9 @@ final class Seat {
   /** The sharing of the last branch that it has come to. */
   volatile Sharing seatedIn;
 
+  /** The value of {@link Sharing#methods} when the DataSource last set it up. */
+  volatile int setUpAt;
+
   /** Null unless hooks that nobody has seen may have set it up otherwise than that branch. */
   volatile Origin origin;
 

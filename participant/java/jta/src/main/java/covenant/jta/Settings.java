@@ -11,6 +11,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.regex.MatchResult;
@@ -196,6 +197,21 @@ final class Settings {
       }
       return pairs;
     }
+  }
+
+  static Set<String> difference(Map<String, String> one, Map<String, String> other) {
+    Set<String> names = new TreeSet<>(one.keySet());
+    names.addAll(other.keySet());
+    names.removeIf(name -> Objects.equals(one.get(name), other.get(name)));
+    return names;
+  }
+
+  static String is(String name, Map<String, String> now) {
+    return name + " is " + shown(now.get(name));
+  }
+
+  static String shown(String value) {
+    return value == null ? "the default" : "'%.100s'".formatted(value);
   }
 
   static AbortedException refusal(String database, String why, String cure, SQLException cause) {

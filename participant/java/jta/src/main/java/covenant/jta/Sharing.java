@@ -1,6 +1,9 @@
 package covenant.jta;
 
 import static covenant.jta.Seat.key;
+import static covenant.jta.Settings.difference;
+import static covenant.jta.Settings.is;
+import static covenant.jta.Settings.shown;
 
 import covenant.jta.Scan.Work;
 import java.sql.SQLException;
@@ -47,6 +50,9 @@ final class Sharing {
 
   /** The application's handle whose own connection the branch has, or null. */
   Handle lender;
+
+  /** How often a manager's method has begun or ended. */
+  int methods;
 
   private Seat current;
   private boolean hasHandedOver;
@@ -172,13 +178,30 @@ final class Sharing {
     }
   }
 
-  private boolean isJta() {
+  /** Without Covenant, the application would have another connection in the place of this seat. */
+  void renew(Seat seat) {
+    first = first == seat ? null : first;
+    seat.wanted().values().forEach(change -> change.isDropped |= change.isHooked);
+    checked.remove(seat);
+    isDue = true;
+  }
+
+  boolean isJta() {
     return branch.source.transactions.connectionHook == null;
+  }
+
+  /** Follows the begin of a manager's method. */
+  void begin() {
+    methods++;
+    if (current != null) {
+      endTurn();
+    }
   }
 
   /** Follows the end of a manager's method, which would have committed what came after a time. */
   void end(long since) {
-    if (current == null || last < since) {
+    methods++;
+    if (current == null) {
       return;
     }
     worker = worker == 0 && current.hasUncommitted ? turn : worker;
@@ -362,13 +385,6 @@ final class Sharing {
     return settings.read(branch.connection());
   }
 
-  private static Set<String> difference(Map<String, String> one, Map<String, String> other) {
-    Set<String> names = new TreeSet<>(one.keySet());
-    names.addAll(other.keySet());
-    names.removeIf(name -> Objects.equals(one.get(name), other.get(name)));
-    return names;
-  }
-
   private void compare(
       Map<String, String> right, Map<String, String> now, String whose, Predicate<String> counts) {
     for (String name : difference(right, now)) {
@@ -376,14 +392,6 @@ final class Sharing {
         throw refusal("%s, but %s %s".formatted(is(name, now), whose, shown(right.get(name))));
       }
     }
-  }
-
-  private static String is(String name, Map<String, String> now) {
-    return name + " is " + shown(now.get(name));
-  }
-
-  private static String shown(String value) {
-    return value == null ? "the default" : "'%.100s'".formatted(value);
   }
 
   private AbortedException refusal(String why) {

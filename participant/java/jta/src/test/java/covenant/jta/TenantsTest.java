@@ -1,13 +1,13 @@
 package covenant.jta;
 
-import jakarta.transaction.RollbackException;
-import java.lang.reflect.InvocationHandler;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import covenant.jta.Shop.Driver;
+import jakarta.transaction.RollbackException;
+import java.lang.reflect.InvocationHandler;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.ArrayList;
@@ -97,7 +97,11 @@ class TenantsTest extends WithItems {
       try (Shop shop = driver.shop()) {
         List<String> plain = new ArrayList<>();
         List<String> ours = new ArrayList<>();
-        play(driver, shop.pool(driver == Driver.PGJDBC ? Shop.ORDERS : driver.stockUrl, 3), seed, plain);
+        play(
+            driver,
+            shop.pool(driver == Driver.PGJDBC ? Shop.ORDERS : driver.stockUrl, 3),
+            seed,
+            plain);
         shop.jta.begin();
         try {
           play(driver, shop.covenant.dataSource(driver.database), seed, ours);
@@ -118,10 +122,12 @@ class TenantsTest extends WithItems {
   void theErrorNamesTheSettingBothValuesAndTheCure() throws Throwable {
     try (Shop shop = Driver.PGJDBC.shop()) {
       shop.jta.begin();
-      for (String statement : List.of("SET LOCAL app.tenant = red", "SELECT 1", "SET LOCAL app.tenant = blue")) {
+      for (String statement :
+          List.of("SET LOCAL app.tenant = red", "SELECT 1", "SET LOCAL app.tenant = blue")) {
         shop.sql("orders", statement);
       }
-      String said = assertThrows(SQLException.class, () -> shop.sql("orders", "SELECT 1")).getMessage();
+      String said =
+          assertThrows(SQLException.class, () -> shop.sql("orders", "SELECT 1")).getMessage();
       assertTrue(said.contains("app.tenant is 'blue', but earlier work had 'red'; use a"), said);
       assertThrows(RollbackException.class, shop.jta::commit);
     }
@@ -140,7 +146,8 @@ class TenantsTest extends WithItems {
             }
             return result;
           };
-      DataSource source = shop.covenant.dataSource("hooked", Recorder.proxy(DataSource.class, choosing));
+      DataSource source =
+          shop.covenant.dataSource("hooked", Recorder.proxy(DataSource.class, choosing));
       shop.jta.begin();
       for (int at = 0; at < 2; at++) {
         assertEquals("pg_catalog", sql(source.getConnection(), "SELECT current_schema"));

@@ -110,8 +110,10 @@ class HibernateTenantsTest {
           for (int twice = 0; twice < 2; twice++) {
             covenant.run(null, tx -> visit(factory, "pg_catalog", "pg_catalog"));
           }
-          assertThatThrownBy(() -> covenant.run(null, tx -> visit(factory, "pg_catalog", "information_schema")))
-              .hasStackTraceContaining("search_path is 'information_schema', but earlier work had 'pg_catalog'");
+          assertThatThrownBy(() ->
+                  covenant.run(null, tx -> visit(factory, "pg_catalog", "information_schema")))
+              .hasStackTraceContaining(
+                  "search_path is 'information_schema', but earlier work had 'pg_catalog'");
           assertThat(jdbc.queryForObject(SCHEMA, String.class)).isEqualTo("public");
           try (Session held = open(factory, "pg_catalog")) {
             covenant.run(null, tx -> check(held));

@@ -134,14 +134,15 @@ class TenantsTest {
       List<String> seen = new ArrayList<>();
       RuntimeException error = null;
       try {
-        new TransactionTemplate(outer).executeWithoutResult(status -> {
-          other.execute("SELECT 1");
-          for (String tenant : tenants) {
-            TENANT.set(tenant);
-            boolean writes = !isMysql && (writers >> seen.size()) % 2 == 1;
-            seen.add(new TransactionTemplate(inner).execute(same -> method(tenant, writes)));
-          }
-        });
+        new TransactionTemplate(outer)
+            .executeWithoutResult(status -> {
+              other.execute("SELECT 1");
+              for (String tenant : tenants) {
+                TENANT.set(tenant);
+                boolean writes = !isMysql && (writers >> seen.size()) % 2 == 1;
+                seen.add(new TransactionTemplate(inner).execute(same -> method(tenant, writes)));
+              }
+            });
       } catch (RuntimeException e) {
         error = e;
       } finally {
@@ -268,7 +269,8 @@ class TenantsTest {
         false,
         1,
         "covenant.same-settings=orders",
-        shop -> assertThat(shop.visit(tenants, 3).stored).containsExactly("books app", "books app"));
+        shop ->
+            assertThat(shop.visit(tenants, 3).stored).containsExactly("books app", "books app"));
     run(
         "subclass",
         false,

@@ -69,7 +69,7 @@ public final class BoundEntities {
   }
 
   /** Flushes the thread's EntityManager of a factory, if it has joined. */
-  static void flush(Object factory) {
+  public static void flush(Object factory) {
     EntityManager entities = of(factory);
     try {
       if (entities != null && entities.isJoinedToTransaction()) {

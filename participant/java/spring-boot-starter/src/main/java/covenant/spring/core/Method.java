@@ -6,6 +6,14 @@ import org.springframework.transaction.jta.JtaTransactionObject;
 
 /** What Spring keeps for one {@code @Transactional} method. */
 public class Method extends JtaTransactionObject {
+  /** What follows a method that has no {@link JoinedMethod}. */
+  public interface End {
+    void run(boolean commits);
+  }
+
+  /** It is null once it has run. */
+  End end;
+
   /** Null unless the method is a nested transaction. */
   Nested child;
 

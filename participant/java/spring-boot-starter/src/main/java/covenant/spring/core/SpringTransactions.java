@@ -244,6 +244,11 @@ public class SpringTransactions extends JtaTransactionManager {
     if (joined != null) {
       joined.leave(commits && (joined.isMarked() || !status.isRollbackOnly()));
     }
+    Method.End end = status.hasTransaction() ? methodOf(status).end : null;
+    if (end != null) {
+      methodOf(status).end = null;
+      end.run(commits && !status.isRollbackOnly());
+    }
     if (RunScope.current() != null) {
       RunScope.current().leave(status, commits);
     }
@@ -317,11 +322,17 @@ public class SpringTransactions extends JtaTransactionManager {
     return null;
   }
 
+  /** Begins such a method. The result may be null. */
+  protected Method.End endOf(TransactionDefinition definition) {
+    return null;
+  }
+
   private void join(
       DefaultTransactionStatus status, TransactionDefinition definition, boolean isOutermost) {
     Method method = methodOf(status);
     method.joined = joinedMethodFor(method, definition);
     if (method.joined == null) {
+      method.end = endOf(definition);
       return;
     }
     try {

@@ -49,7 +49,7 @@ public final class JtaMode implements Mode {
     }
     SpringTransactions spring =
         hasOwnPools
-            ? new SpringTransactions(transactions)
+            ? new SharedManager(transactions, manager)
             : new ReplacedManager(transactions, sessions(), manager);
     return spring.likeLocalManagers(context).withSettingsOf(manager.bean());
   }

@@ -14,7 +14,7 @@ public final class ReplacedManager extends SpringTransactions {
   private static final long serialVersionUID = 1;
 
   /** Under this key, a transaction has the resource of the manager whose method is running. */
-  private record Innermost(Thread thread) {
+  record Innermost(Thread thread) {
     Innermost() {
       this(Thread.currentThread());
     }
