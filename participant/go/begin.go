@@ -20,12 +20,13 @@ type innerTx struct {
 	scope *scope
 	// parent is the innerTx on which this one began, as pgx allows, or nil.
 	parent    *innerTx
-	seat      *seat
+	holder    *holder
 	database  string
 	savepoint string
 	// isReadOnly is also set below a read-only parent.
 	isReadOnly bool
-	turn       turn
+	// since is the time of its begin, by the clock of the branch's sharing.
+	since int
 
 	// The branch's connLock guards the rest. coversOthers says that a statement outside this Tx has followed its savepoint.
 	hasStatements, hasWritten, coversOthers bool
@@ -50,7 +51,7 @@ func (o origin) begin(ctx context.Context, in *scope, isolation string, isReadOn
 	if isolation != "" && !slices.Contains(byStrictness, isolation) {
 		return nil, t.fail(newError(ErrMisuse, "BAD_ARGUMENT", "the isolation level is %.50q; give one of %q", isolation, byStrictness))
 	}
-	s, err := in.statement(ctx, o.database, use{isolation: isolation, taken: o.seat.taken})
+	s, err := in.statement(ctx, o.database, use{isolation: isolation, taken: o.holder.taken})
 	if err != nil {
 		return nil, err
 	}
@@ -61,11 +62,11 @@ func (o origin) begin(ctx context.Context, in *scope, isolation string, isReadOn
 	}
 	b.innerCount++
 	isReadOnly = isReadOnly || o.inner != nil && o.inner.isReadOnly
-	inner := &innerTx{scope: in, parent: o.inner, seat: o.seat, database: o.database, savepoint: "covenant_tx_" + strconv.Itoa(b.innerCount), isReadOnly: isReadOnly, changesBefore: t.changes.Load()}
+	inner := &innerTx{scope: in, parent: o.inner, holder: o.holder, database: o.database, savepoint: "covenant_tx_" + strconv.Itoa(b.innerCount), isReadOnly: isReadOnly, changesBefore: t.changes.Load()}
 	if err := cmp.Or(b.requireIsolation(s.ctx, isolation), b.savepoint(s.ctx, inner.savepoint)); err != nil {
 		return nil, t.fail(b.stepFailed(err))
 	}
-	b.sharing.noteSavepoint(inner.savepoint, o.seat)
+	inner.since = b.sharing.tick()
 	b.noteStatement(o.inner, false)
 	b.inners = append(b.inners, inner)
 	t.mu.Lock()
@@ -166,7 +167,7 @@ func (i *innerTx) end(undo bool) *Error {
 		defer t.mu.Unlock()
 		i.scope.openInners--
 	}()
-	s, err := i.scope.statement(context.Background(), i.database, use{taken: i.seat.taken})
+	s, err := i.scope.statement(context.Background(), i.database, use{taken: i.holder.taken})
 	if err != nil {
 		return err
 	}
@@ -178,12 +179,12 @@ func (i *innerTx) end(undo bool) *Error {
 	b.inners = slices.DeleteFunc(b.inners, func(open *innerTx) bool { return open == i })
 	failed := b.session.failure()
 	undo = undo || failed != nil
-	if err := b.settle(s.ctx); err != nil {
-		return t.fail(b.stepFailed(err))
+	own := b.sharing.seat(i.holder, true)
+	if i.parent == nil {
+		defer b.sharing.end(own, !undo, i.since)
 	}
-	defer b.sharing.endInner(i)
 	if !i.coversOthers {
-		if err := b.endSavepoint(s.ctx, i.savepoint, undo); err != nil {
+		if err := b.endSavepoint(s.ctx, i.savepoint, undo, own); err != nil {
 			return t.fail(b.stepFailed(err))
 		}
 	}

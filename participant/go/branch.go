@@ -139,7 +139,7 @@ func (b *branch) open(ctx context.Context, children int, u use) *Error {
 			}
 			return noConnection(b.name, err)
 		}
-		b.told, b.sharing = b.due(), sharing{first: b.pool.hookKeys.frozen(u.taken), savepoints: map[string]savepoint{}, early: []pgStatement{}, outsideTx: new(turn)}
+		b.told, b.sharing = b.due(), newSharing(b, u.taken)
 		err := b.session.open(ctx, t.limits())
 		for depth := 1; err == nil && depth <= children; depth++ {
 			err = b.savepoint(ctx, savepointAt(depth))
@@ -176,30 +176,27 @@ func (b *branch) isolationLevel(ctx context.Context) (string, *Error) {
 }
 
 func (b *branch) savepoint(ctx context.Context, name string) *Error {
-	if err := b.settle(ctx); err != nil {
-		return err
-	}
 	b.hasSavepoints = true
-	b.sharing.noteSavepoint(name, nil)
-	b.noteEarly("SAVEPOINT " + name)
+	b.sharing.follow("SAVEPOINT", name, nil)
 	return b.session.savepoint(ctx, name)
 }
 
-func (b *branch) endSavepoint(ctx context.Context, name string, undo bool) *Error {
-	defer delete(b.sharing.savepoints, name)
-	b.sharing.early = nil
+// endSavepoint ends the savepoint of a seat's Tx, or with a nil seat that of a child.
+func (b *branch) endSavepoint(ctx context.Context, name string, undo bool, own *seat) *Error {
+	defer b.sharing.follow("RELEASE", name, own)
 	if err := b.session.endSavepoint(ctx, name, undo); err != nil || !undo {
 		return err
 	}
-	b.undone(name)
+	b.sharing.follow("ROLLBACK", name, own)
 	return b.afterRollbackTo(ctx)
 }
 
 // giveBack rolls back what is open and not prepared, and returns or closes the connection.
 func (b *branch) giveBack(ctx context.Context) {
 	if b.session != nil {
-		b.lease.giveBack(ctx, !b.isBroken && b.session.restore(ctx) == nil && !b.mayKeepSettings())
-		b.lease, b.session = lease{}, nil
+		hasFailed := b.transaction.ctx.Err() != nil && !b.transaction.hasCommitted
+		b.lease.giveBack(ctx, !b.isBroken && b.session.restore(ctx) == nil && !b.sharing.isSpoiled(hasFailed))
+		b.lease, b.session, b.sharing = lease{}, nil, sharing{}
 	}
 }
 

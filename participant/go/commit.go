@@ -31,7 +31,7 @@ func (t *transaction) seal() *Error {
 		return err
 	}
 	for _, b := range t.branches {
-		if err := b.beforeCommit(t.ctx); err != nil {
+		if err := b.sharing.beforeCommit(t.ctx); err != nil {
 			return b.stepFailed(err)
 		}
 	}

@@ -50,19 +50,7 @@ type Config struct {
 	CallTimeout time.Duration
 	// Logger defaults to [slog.Default].
 	Logger *slog.Logger
-	// ConnectionSettings defaults to [SettingsSeparate].
-	ConnectionSettings Settings
 }
-
-// Settings says whether the connections of a block keep their own schema, role and variables.
-type Settings int
-
-const (
-	// SettingsSeparate gives each statement the settings of its own Tx, Conn or context.
-	SettingsSeparate Settings = iota
-	// SettingsShared makes a block one session, so that what any statement sets holds for all that follow.
-	SettingsShared
-)
 
 // A Covenant runs transactions over the application's own databases. Make one for the process; goroutines may share it.
 type Covenant struct {
@@ -71,7 +59,6 @@ type Covenant struct {
 	pools       map[string]Pool
 	names       []string
 	keysIn      string
-	sharingRule Settings
 	callTimeout time.Duration
 	log         *slog.Logger
 	// releases has one element for each request that inBackground is waiting for.
@@ -105,9 +92,6 @@ func New(config Config) (*Covenant, error) {
 	if config.KeysIn != "" && !slices.Contains(names, config.KeysIn) {
 		return nil, newError(ErrSetup, "BAD_ARGUMENT", "KeysIn is %q; give one of %s", config.KeysIn, strings.Join(names, ", "))
 	}
-	if config.ConnectionSettings < 0 || config.ConnectionSettings > SettingsShared {
-		return nil, newError(ErrSetup, "BAD_ARGUMENT", "ConnectionSettings is %d; give SettingsSeparate or SettingsShared", config.ConnectionSettings)
-	}
 	pools := slices.Collect(maps.Values(config.Databases))
 	caller, err := client.New(client.Config{Coordinator: config.Coordinator, Credentials: config.Credentials, Timeout: config.CallTimeout, Logger: config.Logger})
 	if err != nil && testmode.IsOn() {
@@ -123,7 +107,6 @@ func New(config Config) (*Covenant, error) {
 		pools:       inUse(config.Databases),
 		names:       names,
 		keysIn:      config.KeysIn,
-		sharingRule: config.ConnectionSettings,
 		callTimeout: timeout,
 		log:         cmp.Or(config.Logger, slog.Default()),
 		releases:    make(chan struct{}, maxReleases),

@@ -1,36 +1,36 @@
 package covenant
 
 import (
+	"cmp"
 	"context"
-	"database/sql"
+	"errors"
+	"fmt"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
-	"sync/atomic"
 
-	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5"
 )
 
 // This file finds out whether a pool's hooks would set a connection up differently for another context, and how.
 
 const (
 	maxHookKeys = 64
+	// maxCheckouts is how many contexts a branch remembers the settings for.
+	maxCheckouts = 16
 
-	pgIsPlain = `SELECT (current_user = session_user AND NOT EXISTS (SELECT FROM unnest($1::text[]) name WHERE current_setting(name, true) <> '')
-AND NOT EXISTS (SELECT FROM pg_settings WHERE source = 'session' AND name !~ '^(transaction_|` + notCompared + `)'))::text`
-	myIsPlain = `SELECT IF(@@session.time_zone = @@global.time_zone AND IFNULL(CURRENT_ROLE(), 'NONE') = 'NONE' AND EXISTS (SELECT 1
-FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = 'covenant_identity') AND COALESCE(`
+	// pgGuard makes a COMMIT fail and roll back, because that must first compute the cursor's row.
+	pgGuard = "DECLARE covenant_hook CURSOR WITH HOLD FOR SELECT 1 / (random() * 0)::int"
+
+	cureForHooks = "give the pool room for a further connection, or declare Pool.SameSettings if its hooks choose no other tenant"
 )
+
+var errNoRoom = errors.New("the pool is full")
 
 // hookKeys are the context keys whose values a pool has asked for while it handed out a connection.
 type hookKeys struct {
 	mu   sync.Mutex
 	keys []any
-	// further counts the extra connections that makeRoom allows now, and limit is the pool's own limit meanwhile.
-	further, limit int
-	// haveChosen says that the hooks were seen to give two contexts different settings.
-	haveChosen atomic.Bool
 }
 
 // A poolContext has the values of the context with which the application would have taken its connection.
@@ -71,7 +71,7 @@ func (h *hookKeys) frozen(ctx context.Context) context.Context {
 func (h *hookKeys) areAlike(one, other context.Context) bool {
 	return !slices.ContainsFunc(h.all(), func(key any) bool {
 		a, b := one.Value(key), other.Value(key)
-		if a == nil && b == nil || isBookkeeping(a) || isBookkeeping(b) {
+		if a == nil && b == nil || isPlumbing(a) || isPlumbing(b) {
 			return false
 		}
 		if reflect.ValueOf(a).Comparable() {
@@ -81,82 +81,153 @@ func (h *hookKeys) areAlike(one, other context.Context) bool {
 	})
 }
 
-// isBookkeeping reports whether a value changes all the time and names no tenant, as a span or a logger does.
-func isBookkeeping(value any) bool {
+// isPlumbing reports whether a value only links a context to its parent or to its transaction.
+func isPlumbing(value any) bool {
 	switch value.(type) {
-	case nil:
-		return false
 	case context.Context, *scope:
 		return true
 	}
-	kind := reflect.TypeOf(value).String()
-	return mentions(kind, "span") || mentions(kind, "logger") || mentions(kind, "logrus.")
+	return false
 }
 
-// makeRoom lets a full pool open one more connection, until the result is called.
-func (h *hookKeys) makeRoom(pool *sql.DB) func() {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	now := pool.Stats()
-	if now.MaxOpenConnections == 0 || now.InUse < now.MaxOpenConnections {
-		return func() {}
-	}
-	if h.further == 0 {
-		h.limit = now.MaxOpenConnections
-	}
-	h.further++
-	pool.SetMaxOpenConns(h.limit + h.further)
-	return func() {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.further--
-		pool.SetMaxOpenConns(h.limit + h.further)
-	}
+// areAlike reports whether the pool's hooks are known to set a connection up in the same way for both contexts.
+func (p Pool) areAlike(one, other context.Context) bool {
+	return p.hasSameSettings || p.pgx != nil && p.prepareConn == nil || p.hookKeys.areAlike(one, other)
 }
 
-// hooksSetNothing is the fallback when settingsFor fails. It reports whether the hooks can be assumed to set nothing for taken:
-// the branch's own context had a value for each key that taken has, and its connection shows no changed setting.
-func (b *branch) hooksSetNothing(ctx context.Context, taken context.Context) bool {
-	keys, first := b.pool.hookKeys, b.sharing.first
-	isNew := func(key any) bool {
-		return first.Value(key) == nil && taken.Value(key) != nil && !isBookkeeping(taken.Value(key))
+// withHooks copies the hooks of a pool of pgx.
+func (p Pool) withHooks() Pool {
+	if p.pgx == nil {
+		return p
 	}
-	if keys.haveChosen.Load() || slices.ContainsFunc(keys.all(), isNew) || b.pool.readCatalog(ctx, b.lease) != nil {
-		return false
+	config := p.pgx.Config()
+	p.prepareConn, p.afterRelease = config.PrepareConn, config.AfterRelease
+	if old := config.BeforeAcquire; p.prepareConn == nil && old != nil { //nolint:staticcheck // Applications still use it.
+		p.prepareConn = func(ctx context.Context, conn *pgx.Conn) (bool, error) { return old(ctx, conn), nil }
 	}
-	var isPlain string
-	var err error
-	if variables := b.pool.variables.add(); b.pool.isMySQL {
-		err = b.lease.sql.QueryRowContext(ctx, myIsPlain+strings.Join(append(slices.Clone(variables), "NULL"), ", ")+") IS NULL, 'true', '')").Scan(&isPlain)
-	} else {
-		isPlain, err = askPostgres(ctx, b.lease, pgIsPlain, "{"+strings.Join(variables, ",")+"}")
-	}
-	return err == nil && isPlain == "true"
+	return p
 }
 
-// settingsFor borrows a further connection with the context values, and returns the settings that the pool's hooks gave it.
-func (p Pool) settingsFor(ctx, values context.Context) (settings, error) {
-	// Blocks that wait here may hold all of the pool's connections. So the wait is bounded, and a full pool gets an extra one.
+// withAnother uses a further connection that the hooks have set up for a context, if the pool has room for one.
+func (p Pool) withAnother(ctx, taken context.Context, use func(context.Context, lease) error) error {
+	if p.pgx != nil && p.pgx.Stat().AcquiredConns() >= p.pgx.Stat().MaxConns() {
+		return errNoRoom
+	} else if p.sql != nil {
+		if now := p.sql.Stats(); now.MaxOpenConnections > 0 && now.InUse >= now.MaxOpenConnections {
+			return errNoRoom
+		}
+	}
+	// Blocks that wait here may hold all of the pool's connections, so the wait is bounded.
 	ctx, cancel := context.WithTimeout(ctx, DefaultLockTimeout)
 	defer cancel()
-	if p.pgx != nil && p.pgx.Stat().AcquiredConns() >= p.pgx.Stat().MaxConns() {
-		config := p.pgx.Config()
-		config.MinConns, config.MinIdleConns = 0, 0
-		spare, err := pgxpool.NewWithConfig(ctx, config)
-		if err != nil {
-			return nil, err
-		}
-		defer spare.Close()
-		p.pgx = spare
-	}
-	if p.sql != nil {
-		defer p.hookKeys.makeRoom(p.sql)()
-	}
-	l, err := p.borrow(poolContext{ctx, values, p.hookKeys})
+	l, err := p.borrow(poolContext{ctx, taken, p.hookKeys})
 	if err != nil {
-		return nil, noConnection("ask the pool's hooks", err)
+		return errors.New(noConnection("ask the pool", err).Message)
 	}
-	found, err := p.readSettings(ctx, l)
+	err = use(ctx, l)
 	l.giveBack(ctx, err == nil)
+	return err
+}
+
+// A checkout has the settings that the pool gives a connection for one context.
+type checkout struct {
+	taken    context.Context
+	settings settings
+}
+
+// ask returns the settings that a seat's own connection would begin with.
+func (s *sharing) ask(ctx context.Context, own *seat) (found settings, _ error) {
+	for _, known := range s.checkouts {
+		if s.pool.areAlike(known.taken, own.taken) {
+			return known.settings, nil
+		}
+	}
+	err := s.pool.withAnother(ctx, own.taken, func(ctx context.Context, l lease) (err error) {
+		found, _, err = s.pool.readSettings(ctx, l)
+		return err
+	})
+	if err == nil {
+		s.checkouts = append(s.checkouts[max(0, len(s.checkouts)+1-maxCheckouts):], checkout{own.taken, found})
+	}
 	return found, err
+}
+
+// hasOrigin reports whether hooks that cannot run inside a transaction may give a seat other settings than the session has got.
+func (s *sharing) hasOrigin(own *seat) bool {
+	return s.pool.sql != nil && !s.pool.areAlike(s.taken, own.taken)
+}
+
+// checkOut runs the hooks of pgx for a newcomer with another context. isUsed says that a seat has had the session's context.
+func (s *sharing) checkOut(ctx context.Context, own *seat, isUsed bool) *Error {
+	if s.pool.pgx == nil || s.pool.areAlike(s.taken, own.taken) {
+		return nil
+	}
+	before, err := s.read(ctx)
+	if err == nil {
+		err = s.runHooks(ctx, own.taken)
+	}
+	if err != nil {
+		return err
+	}
+	s.taken = own.taken
+	after, err := s.read(ctx)
+	if err != nil {
+		return err
+	}
+	names := before.difference(after)
+	if len(names) == 0 && s.isHookUndone {
+		return s.refusal("a rollback has undone what the pool's hooks had set, and they have not set it again")
+	} else if len(names) == 0 {
+		return nil
+	}
+	if isUsed && s.worker == 0 {
+		s.worker, s.isUnread = s.tick(), true
+	}
+	s.keep(before)
+	s.isContested = s.worker != 0
+	var changes []*change
+	// An empty key is what a seat wants that has set nothing. No seat can be sure any more of what its calls have set.
+	for name, old := range s.inForce {
+		if old.isOpaque() {
+			changes = append(changes, &change{name: name, seat: s.hooks, key: fmt.Sprint(s.tick()), time: s.tick()})
+		}
+	}
+	for _, name := range names {
+		changes = append(changes, &change{name: name, seat: s.hooks, time: s.tick()})
+	}
+	s.putInForce(changes)
+	return nil
+}
+
+// runHooks passes the branch's connection through the hooks, as a pool with one connection would.
+func (s *sharing) runHooks(ctx, taken context.Context) *Error {
+	p, conn := s.session.(*postgresSession), s.lease.pgx.Conn()
+	if p.isExposed && p.openFlag != "" {
+		// The open flag is set again below, which would hide an earlier end of the transaction.
+		if err := p.checkOpenFlag(ctx); err != nil {
+			return err
+		}
+	}
+	if _, err := p.run(ctx, pgSQL(pgGuard)); err != nil {
+		return s.unread(ctx, err)
+	}
+	// It stays set if a hook fails or panics.
+	s.isBroken = true
+	var err error
+	isGood := s.pool.afterRelease == nil || s.pool.afterRelease(conn)
+	if isGood {
+		isGood, err = s.pool.prepareConn(poolContext{ctx, taken, s.pool.hookKeys}, conn)
+	}
+	if isGood && err == nil {
+		_, err = p.run(ctx, pgSQL("CLOSE covenant_hook"))
+	}
+	if ctx.Err() != nil {
+		return swallowed(s.name, ctx.Err())
+	} else if !isGood || err != nil {
+		why := fmt.Sprintf("the pool's hooks have failed for another context (%v)", cmp.Or(err, errors.New("one returned false")))
+		return otherSettings(s.name, why, "let them work inside a transaction, or declare Pool.SameSettings if they choose no other tenant").from(err)
+	}
+	// A hook's RESET ALL removes the open flag and the limits.
+	s.isBroken, p.openFlag, p.told = false, "", toldNothing
+	return s.branch.announce(ctx)
 }

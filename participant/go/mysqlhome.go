@@ -2,6 +2,7 @@ package covenant
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"slices"
@@ -15,8 +16,25 @@ import (
 type home struct {
 	// name is nil until findHome has found the database, which it seeks only after the tables were missing in the selected one.
 	name atomic.Pointer[string]
-	// hasUse says that the application has sent USE.
-	hasUse atomic.Bool
+	// usual is the pool's default database. It is nil until the application has sent USE.
+	usual atomic.Pointer[string]
+}
+
+func selectedDatabase(ctx context.Context, conn *sql.Conn) (name string, err error) {
+	err = conn.QueryRowContext(ctx, "SELECT IFNULL(DATABASE(), '')").Scan(&name)
+	return name, err
+}
+
+// beforeUse learns the pool's default database from the connection that gets the first USE.
+func (h *home) beforeUse(ctx context.Context, conn *sql.Conn) error {
+	if h.usual.Load() != nil {
+		return nil
+	}
+	name, err := selectedDatabase(ctx, conn)
+	if err == nil {
+		h.usual.CompareAndSwap(nil, &name)
+	}
+	return err
 }
 
 func tableIn(database, table string) string {
@@ -53,7 +71,7 @@ func (m *mysqlSession) atHome(ctx context.Context, step func(database string) er
 		return step(*name)
 	}
 	err := step("")
-	if !isElsewhere(err) || !m.hasChosenDatabase(ctx) {
+	if !isElsewhere(err) {
 		return err
 	}
 	name := m.findHome(ctx)
@@ -64,40 +82,24 @@ func (m *mysqlSession) atHome(ctx context.Context, step func(database string) er
 	return step(name)
 }
 
-// hasChosenDatabase reports whether USE or a hook of the pool may have selected another database than the pool's default.
-func (m *mysqlSession) hasChosenDatabase(ctx context.Context) bool {
-	if m.pool.home.hasUse.Load() {
-		return true
-	}
-	if m.pool.hookKeys.areAlike(context.Background(), m.sharing.first) {
-		return false
-	}
-	// A hook that insists on a tenant fails here.
-	usual, err := m.pool.settingsFor(ctx, context.Background())
-	own, _ := readMySQL(ctx, m.lease.sql, nil) // After an error, the search fails too.
-	return err != nil || usual["database"] != own["database"]
-}
-
-// findHome returns the database with the agent's identity, or "". It drops errors, because the caller's own says more.
+// findHome returns the pool's default database if that has the agent's identity, or "". It drops errors, because the caller's own
+// says more.
 func (m *mysqlSession) findHome(ctx context.Context) string {
-	agent, failure := m.transaction.covenant.directory.lookUp(ctx, m.name)
-	if failure != nil {
-		return ""
-	}
-	rows, err := m.lease.sql.QueryContext(ctx, "SELECT table_schema FROM information_schema.tables WHERE table_name = 'covenant_identity'")
-	if err != nil {
-		return ""
-	}
-	var names []string
-	for name := ""; rows.Next() && rows.Scan(&name) == nil; {
-		names = append(names, name)
-	}
-	_ = rows.Close()
-	for _, name := range names {
+	isHome := func(name string) bool {
+		agent, failure := m.transaction.covenant.directory.lookUp(ctx, m.name)
 		// A read without a lock would take the transaction's snapshot.
-		if m.lease.sql.QueryRowContext(ctx, "SELECT 1"+matching(name, agent.identity)+" LOCK IN SHARE MODE").Scan(new(int)) == nil {
-			return name
-		}
+		return name != "" && failure == nil && m.lease.sql.QueryRowContext(ctx, "SELECT 1"+matching(name, agent.identity)+" LOCK IN SHARE MODE").Scan(new(int)) == nil
 	}
-	return ""
+	if usual := m.pool.home.usual.Load(); usual != nil && isHome(*usual) {
+		return *usual
+	}
+	// A hook may have selected a tenant's database for the branch's context.
+	var name string
+	if m.pool.hookKeys.areAlike(context.Background(), m.sharing.taken) || m.pool.withAnother(ctx, context.Background(), func(ctx context.Context, l lease) (err error) {
+		name, err = selectedDatabase(ctx, l.sql)
+		return err
+	}) != nil || !isHome(name) {
+		return ""
+	}
+	return name
 }

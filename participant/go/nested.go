@@ -122,7 +122,7 @@ func (s *scope) end(ctx context.Context, mustAbort bool) *Error {
 	}
 	if err := cmp.Or(t.onEachBranch(func(b *branch) *Error {
 		b.inners = slices.DeleteFunc(b.inners, func(open *innerTx) bool { return open.scope.depth >= s.depth })
-		return b.endSavepoint(t.ctx, savepointAt(s.depth), s.wasAborted)
+		return b.endSavepoint(t.ctx, savepointAt(s.depth), s.wasAborted, nil)
 	}), t.locked(func() *Error {
 		if t.innermost = s.parent; !s.wasAborted {
 			s.parent.tree.adopt(s.tree.whole())

@@ -119,7 +119,7 @@ func (db PgxDB) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResult
 		queries = append(queries, queued.SQL)
 		one := traitsOf(queued.Arguments)
 		// A callback gets the real rows, and with them the connection.
-		how = traits{how.isOpaque || one.isOpaque || queued.Fn != nil, how.isCached || one.isCached}
+		how = traits{isOpaque: how.isOpaque || one.isOpaque || queued.Fn != nil, isCached: how.isCached || one.isCached, args: append(how.args, one.args...)}
 	}
 	s, err := db.start(ctx, how, queries...)
 	if err != nil {

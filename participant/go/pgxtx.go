@@ -24,8 +24,8 @@ func (db PgxDB) BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, err
 	case in != nil && (options.BeginQuery != "" || options.CommitQuery != ""):
 		return nil, refuseBegin(in, db.origin.database)
 	case in != nil:
-		if tx.origin.seat == nil {
-			tx.origin.seat = &seat{taken: ctx}
+		if tx.origin.holder == nil {
+			tx.origin.holder = &holder{taken: ctx}
 		}
 		tx.origin.inner, err = tx.origin.begin(ctx, in, strings.ToUpper(string(options.IsoLevel)), options.AccessMode == pgx.ReadOnly)
 	case db.real != nil:
@@ -80,12 +80,12 @@ func (tx *pgxTx) Rollback(ctx context.Context) error {
 
 func (tx *pgxTx) leave() {
 	if tx.hasEnded = true; tx.origin.inner.parent == nil {
-		tx.origin.seat.isLeft.Store(true)
+		tx.origin.holder.isLeft.Store(true)
 	}
 }
 
 func (tx *pgxTx) Prepare(ctx context.Context, name, query string) (description *pgconn.StatementDescription, err error) {
-	s, err := tx.start(ctx, traits{}, query)
+	s, err := tx.start(ctx, traits{isPreparing: true}, query)
 	if err != nil {
 		return nil, err
 	} else if s == nil {
@@ -93,6 +93,9 @@ func (tx *pgxTx) Prepare(ctx context.Context, name, query string) (description *
 	}
 	err = s.run(func() (_ bool, err error) {
 		description, err = s.branch.lease.pgx.Conn().Prepare(s.ctx, name, query)
+		if err == nil && name != "" {
+			s.branch.sharing.prepared[name] = query
+		}
 		return true, err
 	})
 	return description, err

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
@@ -21,10 +22,15 @@ type Pool struct {
 	pgx      *pgxpool.Pool
 	isMySQL  bool
 	isStrict bool
+	// hasSameSettings is set by SameSettings.
+	hasSameSettings bool
+	// These are the hooks of a pool of pgx, or nil.
+	prepareConn  func(context.Context, *pgx.Conn) (bool, error)
+	afterRelease func(*pgx.Conn) bool
 	// losesStatements is set once PostgreSQL has lacked a statement that the library had prepared, or had it already, as happens
 	// behind a pooler. The library then prepares no more statements.
 	losesStatements *atomic.Bool
-	variables       *variables
+	server          *server
 	hookKeys        *hookKeys
 	home            *home
 }
@@ -33,8 +39,8 @@ type Pool struct {
 func inUse(given map[string]Pool) map[string]Pool {
 	pools := map[string]Pool{}
 	for name, pool := range given {
-		pool.variables, pool.hookKeys, pool.home = new(variables), new(hookKeys), new(home)
-		pools[name] = pool
+		pool.server, pool.hookKeys, pool.home = new(server), new(hookKeys), new(home)
+		pools[name] = pool.withHooks()
 	}
 	return pools
 }
@@ -60,6 +66,14 @@ func Pgx(pool *pgxpool.Pool) Pool {
 // That also catches a context that is forgotten in a worker which is older than the block, where the library cannot see the block.
 func (p Pool) Strict() Pool {
 	p.isStrict = true
+	return p
+}
+
+// SameSettings declares that the pool's hooks give all connections of a transaction the same settings, so they are never asked.
+// Use it if they read the context only to trace or count. Without it, a full pool of database/sql fails a block in which the
+// values that they read differ.
+func (p Pool) SameSettings() Pool {
+	p.hasSameSettings = true
 	return p
 }
 

@@ -81,11 +81,15 @@ type traits struct {
 	isOpaque bool
 	// isCached says that the pool's own mode applies. Without arguments, pgx may send a text in every mode.
 	isCached bool
+	// isPreparing says that the text is only prepared, and so sets nothing.
+	isPreparing bool
+	// args has the values for the parameters of each text.
+	args [][]any
 }
 
 func traitsOf(args []any) traits {
-	found := traits{isCached: len(args) > 0}
-	for _, arg := range args {
+	found := traits{isCached: len(args) > 0, args: [][]any{args}}
+	for i, arg := range args {
 		if named, ok := arg.(sql.NamedArg); ok {
 			arg = named.Value
 		}
@@ -93,9 +97,11 @@ func traitsOf(args []any) traits {
 		case pgx.NamedArgs, pgx.StrictNamedArgs:
 			// These rewrite only the placeholders.
 		case pgx.QueryRewriter:
-			return traits{isOpaque: true}
+			return traits{isOpaque: true, args: found.args}
 		case pgx.QueryExecMode:
-			found.isCached = false
+			found.isCached, found.args[0] = false, args[i+1:]
+		case pgx.QueryResultFormats, pgx.QueryResultFormatsByOID:
+			found.args[0] = args[i+1:]
 		}
 	}
 	return found

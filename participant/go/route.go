@@ -29,8 +29,8 @@ type origin struct {
 	isPgx    bool
 	// inner is set if the application called Begin inside a transaction.
 	inner *innerTx
-	// seat is nil for a statement on a pool of pgx.
-	seat *seat
+	// holder is nil for a statement on a pool of pgx.
+	holder *holder
 	// tie is empty unless the statements are bound to a connection outside every transaction. It then says why, for the error.
 	tie string
 	// isOutside says that the application called Begin with [Outside].

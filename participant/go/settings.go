@@ -15,24 +15,16 @@ import (
 	"time"
 )
 
-// This file reads and writes the settings by which an application may choose its tenant. docs/reference/frameworks.md lists them.
-// Every value comes from the server. A text tells only when to ask, how long a change lasts, and the names of variables.
+// This file reads the settings by which an application may choose its tenant. docs/reference/frameworks.md lists them.
 
 const (
 	maxVariables = 256
 	// catalogAge is how long the names from the catalog are used before it is read again.
 	catalogAge = time.Minute
 
-	dottedName = `[a-z_][a-z0-9_]*(?:[.][a-z_][a-z0-9_]*)+`
-	// notCompared are set by the transaction itself, or by the driver.
-	notCompared = "lock_timeout|statement_timeout|idle_in_transaction_session_timeout|application_name|client_encoding"
-
 	// pgWithoutHidden gives a clause that puts an empty table in the place of each catalog that the role may not read.
 	pgWithoutHidden = `SELECT coalesce('WITH ' || string_agg(t || ' AS (SELECT (NULL::' || t || ').*)', ', '), '')
 FROM unnest('{pg_proc,pg_policy,pg_attrdef,pg_rewrite}'::text[]) t WHERE NOT has_table_privilege(t, 'SELECT')`
-	// pgStrongerRole switches to another role if the login has all rights of the current one. A login inherits the rights of its
-	// roles, but not the status of a superuser.
-	pgStrongerRole = `CASE WHEN current_setting('is_superuser') = 'off' AND pg_has_role(session_user, current_user, 'USAGE') THEN set_config('role', %s, true) END`
 	// pgCatalog reads the constants of stored trees, because pg_get_expr would wait for the lock of each table.
 	// 2077 and 3294 are the fixed ids of current_setting, and those of an application's own objects begin at 16384.
 	pgCatalog = `SELECT string_agg(DISTINCT found[1], ' ') FROM (SELECT prosrc FROM pg_proc WHERE oid >= 16384
@@ -43,284 +35,185 @@ FROM (SELECT concat(polqual, polwithcheck) FROM pg_policy UNION ALL SELECT adbin
 UNION ALL SELECT ev_action::text FROM pg_rewrite WHERE oid >= 16384
 UNION ALL SELECT to_jsonb(p) ->> 'prosqlbody' FROM pg_proc p WHERE oid >= 16384 AND prosrc = '') t (tree)) b (bytes)) s (text),
 regexp_matches(text, '(?:current_setting|set_config) *[(][[:space:]]*''(` + dottedName + `)''', 'gi') found`
-	pgReadSettings = `SELECT json_object_agg(name, encode(convert_to(setting, 'UTF8'), 'hex'))::text FROM (
-SELECT name, setting FROM pg_settings WHERE source IN ('session', 'client') AND name !~ '^(transaction_|` + notCompared + `)|[.]'
-UNION ALL VALUES ('role', current_user::text), ('database', current_database()::text)
-UNION ALL SELECT name, coalesce(current_setting(name, true), '') FROM unnest($1::text[]) name) s`
+	pgSets = `set_config|(^|[^a-z_])SET +(LOCAL|SESSION|ROLE|SCHEMA|search_path|[a-z_]+[.])`
+	// pgSetters finds the functions that change settings, or call one that does.
+	pgSetters = `SELECT coalesce(json_object_agg(name, is_lasting), '{}')::text FROM (WITH RECURSIVE setter (name, is_lasting) AS (
+SELECT lower(proname), prosrc !~* 'SET +LOCAL|, *(true|''t'') *[)]' FROM pg_proc WHERE oid >= 16384 AND prosrc ~* '` + pgSets + `'
+UNION SELECT lower(proname), is_lasting FROM pg_proc, setter WHERE oid >= 16384 AND strpos(lower(prosrc), name || '(') > 0)
+SELECT name, bool_and(is_lasting) AS is_lasting FROM setter GROUP BY 1) found`
+	pgReadSettings = `SELECT json_agg(ARRAY[name, encode(convert_to(setting, 'UTF8'), 'hex'), source])::text FROM (
+SELECT lower(name) AS name, setting, source FROM pg_settings WHERE source IN ('session', 'client')
+AND name !~ '^(transaction_.*|trace_notify|client_min_messages|` + notCompared + `)$|[.]'
+UNION ALL SELECT 'role', current_user::text, '' WHERE current_user <> session_user
+UNION ALL VALUES ('login', session_user::text, 'client'), ('database', current_database()::text, 'client')
+UNION ALL SELECT name, current_setting(name, true), '' FROM unnest('{%s}'::text[]) name WHERE current_setting(name, true) <> '') s`
+	pgHasDeferredTriggers = `SELECT 'yes' FROM pg_trigger JOIN pg_locks ON relation = tgrelid AND pid = pg_backend_pid()
+AND mode = 'RowExclusiveLock' WHERE tgdeferrable AND NOT tgisinternal AND tgenabled <> 'D' LIMIT 1`
 
 	// A condition outside this UNION fails with error 3566 in MySQL 8.0.30.
-	myCatalog = `SELECT JSON_ARRAYAGG(t) FROM (SELECT routine_definition AS t FROM information_schema.routines
-WHERE routine_schema = DATABASE() AND routine_definition LIKE '%@%' UNION ALL SELECT action_statement
+	myCatalog = `SELECT IFNULL(JSON_ARRAYAGG(JSON_ARRAY(n, t)), '[]') FROM (SELECT routine_name AS n, routine_definition AS t
+FROM information_schema.routines WHERE routine_schema = DATABASE() AND routine_definition LIKE '%@%' UNION ALL SELECT '', action_statement
 FROM information_schema.triggers WHERE event_object_schema = DATABASE() AND action_statement LIKE '%@%') s`
-	myReadSettings = "SELECT CONCAT('`', REPLACE(DATABASE(), '`', '``'), '`'), " +
-		"IFNULL(/*M! CONCAT('`', REPLACE( */ CURRENT_ROLE() /*M! , '`', '``'), '`') */, 'NONE'), QUOTE(@@session.time_zone), QUOTE(@@session.sql_mode)"
+	myReadSettings = `SELECT HEX(DATABASE()), HEX(NULLIF(CURRENT_ROLE(), 'NONE')),
+HEX(NULLIF(@@session.time_zone, @@global.time_zone)), HEX(NULLIF(@@session.sql_mode, @@global.sql_mode))`
 )
 
 var (
-	variableForm     = regexp.MustCompile(`(?i)\b(?:(?:SET|RESET|SHOW)\s+(?:(?:LOCAL|SESSION)\s+)?|(?:set_config|current_setting)\s*\(\s*')(` + dottedName + `)`)
-	userVariableForm = regexp.MustCompile(`(?:^|[^@\w])(@\w{1,64})\b`)
-	targetForm       = regexp.MustCompile(`(?i)\b(?:(?:RE)?SET\s+(?:(?:LOCAL|SESSION)\s+)?|set_config\s*\(\s*')([\w.]+)`)
-	ignoredForm      = regexp.MustCompile(`(?i)\b(?:transaction|constraints|characteristics|statement|` + notCompared + `)\b`)
-	lastingCallForm  = regexp.MustCompile(`(?i),\s*(?:false|'f'|'false')\s*\)`)
-	builtInForm      = regexp.MustCompile(`(?i)^(?:pg_.*|current_.*|count|min|max|sum|avg|coalesce|exists|now|nextval)$`)
-	parameterForm    = regexp.MustCompile(`\$\d|@\w`)
-	numberForm       = regexp.MustCompile(`^-?\d+(\.\d+)?$`)
+	pgSetsForm = regexp.MustCompile("(?i)" + pgSets)
+	mySetsForm = regexp.MustCompile(`(?i)\b(?:SET|INTO)\s+@|:=`)
+	wordForm   = regexp.MustCompile(`\w+`)
+	// safeVariableForm matches the names that an application may make up, and that need no quotes.
+	safeVariableForm = regexp.MustCompile(`^(?:@\w+|[\pL\w$]+(?:\.[\pL\w$]+)+)$`)
 )
 
-// settings have each value by name, as an expression of SQL. An empty value stands for the default. A variable has no entry only
-// if its name was not known at the reading.
+// settings have each value by name, in quotes. An empty value stands for the default. A variable has no entry only if its name
+// was not known at the reading.
 type settings map[string]string
 
-func isVariable(name string) bool {
-	return strings.ContainsAny(name, ".@")
+func (s settings) put(name, digits string) {
+	value, _ := hex.DecodeString(digits) // The server has encoded it.
+	s[name] = "'" + string(value) + "'"
 }
 
-// changesTo is what must be written to get from s to next.
-func (s settings) changesTo(next settings) settings {
-	changes := settings{}
-	for _, names := range []settings{s, next} {
-		for name := range names {
-			if s[name] != next[name] && (!isVariable(name) || s[name] != "" && next[name] != "") {
-				changes[name] = next[name]
-			}
-		}
+func (s settings) shown(name string) string {
+	if value := s[name]; len(value) > 102 {
+		return strings.ToValidUTF8(value[:101], "") + "'"
 	}
-	return changes
+	return cmp.Or(s[name], "the default")
 }
 
-func (s settings) with(changes settings) settings {
+// difference returns the sorted names on which two readings disagree.
+func (s settings) difference(other settings) (names []string) {
 	both := maps.Clone(s)
-	maps.Copy(both, changes)
-	return both
-}
-
-// A settingKind is what a statement may do to the settings.
-type settingKind int
-
-const (
-	setsNothing settingKind = iota
-	// setsUnseen is the call of a function, which may set something that the text does not show.
-	setsUnseen
-	setsLocally
-	setsLastingly
-)
-
-func settingKindOf(text string, isMySQL bool) (kind settingKind) {
-	first := firstWord(text)
-	if first == "SET" || first == "RESET" || first == "USE" || !isMySQL && strings.Contains(text, ";") {
-		for words := range statementsIn(text, false) {
-			if len(words) < 2 || !slices.Contains([]string{"SET", "RESET", "USE"}, words[0]) || ignoredForm.MatchString(strings.Join(words, " ")) {
-				continue
-			}
-			if kind = max(kind, setsLocally); isMySQL || words[1] != "LOCAL" {
-				kind = setsLastingly
-			}
+	maps.Copy(both, other)
+	for _, name := range slices.Sorted(maps.Keys(both)) {
+		one, isInOne := s[name]
+		two, isInTwo := other[name]
+		if one != two && (isInOne && isInTwo || !safeVariableForm.MatchString(name)) {
+			names = append(names, name)
 		}
 	}
-	switch {
-	case isMySQL && kind != setsNothing && isAboutLastStatement(text):
-		return setsNothing
-	case isMySQL:
-	case mentions(text, "set_config") && lastingCallForm.MatchString(text):
-		return setsLastingly
-	case mentions(text, "set_config"):
-		return max(kind, setsLocally)
-	case first == "CALL" || first == "DO" || first == "SELECT" && beginsWithCall(text):
-		return max(kind, setsUnseen)
-	}
-	return kind
+	return names
 }
 
-// isAboutLastStatement reports whether a text for MySQL asks about the previous statement, so that no reading may precede it.
-func isAboutLastStatement(text string) bool {
-	return mentions(text, "row_count") || mentions(text, "found_rows")
-}
-
-// isRepeatable reports whether a text for PostgreSQL has only SET, RESET and SAVEPOINT, without arguments.
-func isRepeatable(text string) bool {
-	for words := range statementsIn(text, false) {
-		if !slices.Contains([]string{"SET", "RESET", "SAVEPOINT"}, words[0]) {
-			return false
-		}
-	}
-	return text != "" && !parameterForm.MatchString(text)
-}
-
-// onlySets reports whether a text can be repeated, because it does nothing but give settings constant values.
-func onlySets(text string) bool {
-	for words := range statementsIn(text, false) {
-		if !slices.Contains([]string{"SET", "RESET", "USE"}, words[0]) && (words[0] != "SELECT" || !mentions(text, "set_config")) {
-			return false
-		}
-	}
-	bare := strings.ToLower(bareMySQL(text))
-	return strings.Count(bare, "(") == strings.Count(bare, "set_config") && strings.Count(strings.ReplaceAll(bare, "@@", "@"), "@") <= strings.Count(bare, "=")
-}
-
-// beginsWithCall reports whether a query is SELECT f(...) or SELECT * FROM f(...), with a function of the application.
-func beginsWithCall(query string) bool {
-	_, rest := nextToken(query, false)
-	name, rest := nextToken(rest, false)
-	if name == "*" {
-		_, rest = nextToken(rest, false)
-		name, rest = nextToken(rest, false)
-	}
-	after, rest := nextToken(rest, false)
-	if after == "." {
-		name, rest = nextToken(rest, false)
-		after, _ = nextToken(rest, false)
-	}
-	return after == "(" && !builtInForm.MatchString(name)
-}
-
-// variables are the names of the settings that an application has made up in one database. PostgreSQL does not list them.
-type variables struct {
+// A server knows the variables that an application uses in one database, and the functions that set some.
+type server struct {
 	mu        sync.Mutex
-	names     []string
+	variables []string
+	// setters says of each function that changes settings whether it does so lastingly. An empty name stands for hidden ones.
+	setters   map[string]bool
 	catalogAt time.Time
 }
 
-// add remembers names, and returns all that are known, oldest first.
-func (v *variables) add(names ...string) []string {
+// add remembers the variables among some names, and returns all that are known, oldest first.
+func (v *server) add(names ...string) []string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, name := range names {
 		name = strings.ToLower(name)
 		isOurs := strings.HasPrefix(name, "covenant.") || strings.HasPrefix(name, "@covenant_")
-		if !isOurs && len(v.names) < maxVariables && !slices.Contains(v.names, name) {
-			v.names = append(v.names, name)
+		if !isOurs && len(v.variables) < maxVariables && !slices.Contains(v.variables, name) && safeVariableForm.MatchString(name) {
+			v.variables = append(v.variables, name)
 		}
 	}
-	return v.names
+	return v.variables
 }
 
-func matches(form *regexp.Regexp, text string) (found []string) {
-	for _, match := range form.FindAllStringSubmatch(strings.ReplaceAll(text, `"`, ""), -1) {
-		found = append(found, match[1])
-	}
-	return found
-}
-
-// learn remembers the variables that a statement of the application names, and returns what it may do to the settings.
-func (p Pool) learn(text string) settingKind {
-	kind := settingKindOf(text, p.isMySQL)
-	if p.isMySQL && strings.Contains(text, "@") {
-		p.variables.add(matches(userVariableForm, bareMySQL(text))...)
-	} else if !p.isMySQL && (kind != setsNothing || mentions(text, "current_setting") || firstWord(text) == "SHOW") {
-		p.variables.add(matches(variableForm, text)...)
-	}
-	return kind
-}
-
-// isComplete reports whether a reading has all variables that are known now.
-func (p Pool) isComplete(s settings) bool {
-	names := p.variables.add()
-	return len(names) == 0 || s[names[len(names)-1]] != ""
-}
-
-func askPostgres(ctx context.Context, l lease, text string, values ...string) (string, error) {
-	return (&postgresSession{branch: &branch{lease: l}}).ask(ctx, pgSQL(text, values...))
-}
-
-func (p Pool) readCatalog(ctx context.Context, l lease) (err error) {
-	v := p.variables
+func (v *server) catalog() (setters map[string]bool, isFresh bool) {
 	v.mu.Lock()
-	isFresh := time.Since(v.catalogAt) < catalogAge
-	v.mu.Unlock()
-	var found sql.NullString
-	switch {
-	case isFresh:
+	defer v.mu.Unlock()
+	return v.setters, time.Since(v.catalogAt) < catalogAge
+}
+
+// isSetter reports whether a function, or the text of a DO, is known to change a setting.
+func (v *server) isSetter(function string) bool {
+	setters, _ := v.catalog()
+	isNamed := func(name string) bool { _, ok := setters[name]; return ok }
+	return isNamed("") || slices.ContainsFunc(wordForm.FindAllString(function, -1), isNamed) || pgSetsForm.MatchString(function)
+}
+
+func askPostgres(ctx context.Context, l lease, text string) (string, error) {
+	return (&postgresSession{branch: &branch{lease: l}}).ask(ctx, pgSQL(text))
+}
+
+// readCatalog learns the variables and the functions that set some, unless they are known.
+func (p Pool) readCatalog(ctx context.Context, l lease) error {
+	v, setters := p.server, map[string]bool{}
+	if _, isFresh := v.catalog(); isFresh {
 		return nil
-	case p.isMySQL:
-		err = l.sql.QueryRowContext(ctx, myCatalog).Scan(&found)
-		v.add(matches(userVariableForm, strings.NewReplacer(`\n`, " ", `\t`, " ").Replace(found.String))...)
-	default:
-		if found.String, err = askPostgres(ctx, l, pgWithoutHidden); err == nil {
-			found.String, err = askPostgres(ctx, l, "SELECT * FROM ("+found.String+" "+pgCatalog+") names")
+	}
+	if p.isMySQL {
+		var text []byte
+		var routines [][2]string
+		err := l.sql.QueryRowContext(ctx, myCatalog).Scan(&text)
+		if err = cmp.Or(err, json.Unmarshal(text, &routines)); err != nil {
+			return err
 		}
-		v.add(strings.Fields(found.String)...)
+		for _, one := range routines {
+			if v.add(matches(userVariableForm, bareMySQL(one[1]))...); one[0] != "" && mySetsForm.MatchString(one[1]) {
+				setters[strings.ToLower(one[0])] = true
+			}
+		}
+	} else {
+		hidden, err := askPostgres(ctx, l, pgWithoutHidden)
+		names, found := "", `{"": false}`
+		if err == nil {
+			names, err = askPostgres(ctx, l, "SELECT * FROM ("+hidden+" "+pgCatalog+") names")
+		}
+		if err == nil && !strings.Contains(hidden, "pg_proc") {
+			found, err = askPostgres(ctx, l, pgSetters)
+		}
+		if err = cmp.Or(err, json.Unmarshal([]byte(found), &setters)); err != nil {
+			return err
+		}
+		v.add(strings.Fields(names)...)
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if err == nil {
-		v.catalogAt = time.Now()
-	}
-	return err
+	v.setters, v.catalogAt = setters, time.Now()
+	return nil
 }
 
-// readSettings returns the settings of a connection. In PostgreSQL, its query takes the snapshot of an open transaction.
-func (p Pool) readSettings(ctx context.Context, l lease) (found settings, _ error) {
+// readSettings returns the settings of a connection, and the names of those that somebody may have chosen since it was made. In
+// PostgreSQL, its query takes the snapshot of an open transaction.
+func (p Pool) readSettings(ctx context.Context, l lease) (found settings, chosen []string, err error) {
 	if err := p.readCatalog(ctx, l); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
+	variables, found := p.server.add(), settings{}
+	for _, name := range variables {
+		found[name] = ""
+	}
+	var rows [][3]string
 	if p.isMySQL {
-		return readMySQL(ctx, l.sql, p.variables.add())
+		rows, err = readMySQL(ctx, l.sql, variables)
+	} else {
+		text, failure := askPostgres(ctx, l, fmt.Sprintf(pgReadSettings, strings.Join(variables, ",")))
+		err = cmp.Or(failure, json.Unmarshal([]byte(text), &rows))
 	}
-	text, err := askPostgres(ctx, l, pgReadSettings, "{"+strings.Join(p.variables.add(), ",")+"}")
-	err = cmp.Or(err, json.Unmarshal([]byte(text), &found))
-	for name, digits := range found {
-		if found[name] = "convert_from(decode('" + digits + "', 'hex'), 'UTF8')"; digits == "" {
-			// The setting of an extension is empty until that is loaded, and must then get its default.
-			found[name] = "(SELECT '' WHERE NOT EXISTS (SELECT FROM pg_settings WHERE name = '" + name + "' AND vartype <> 'string'))"
+	for _, row := range rows {
+		if found.put(row[0], row[1]); row[2] != "client" {
+			chosen = append(chosen, row[0])
 		}
 	}
-	return found, err
+	return found, chosen, err
 }
 
-func readMySQL(ctx context.Context, conn *sql.Conn, variables []string) (settings, error) {
-	columns, names := []string{myReadSettings}, append([]string{"database", "role", "time_zone", "sql_mode"}, variables...)
+// readMySQL returns the name and the hexadecimal value of each setting that has one.
+func readMySQL(ctx context.Context, conn *sql.Conn, variables []string) (rows [][3]string, _ error) {
+	query, names := myReadSettings, append([]string{"database", "role", "time_zone", "sql_mode"}, variables...)
 	for _, name := range variables {
-		columns = append(columns, fmt.Sprintf("CONCAT(HEX(CONCAT(%s)), ' ', COLLATION(%[1]s))", name))
+		query += ", HEX(CONCAT(" + name + "))"
 	}
-	values, targets, found := make([]sql.NullString, len(names)), make([]any, len(names)), settings{}
+	values, targets := make([]sql.NullString, len(names)), make([]any, len(names))
 	for i := range values {
 		targets[i] = &values[i]
 	}
-	err := conn.QueryRowContext(ctx, strings.Join(columns, ", ")).Scan(targets...)
+	err := conn.QueryRowContext(ctx, query).Scan(targets...)
 	for i, name := range names {
-		if found[name] = cmp.Or(values[i].String, "NULL"); isVariable(name) && values[i].Valid {
-			digits, collation, _ := strings.Cut(values[i].String, " ")
-			charset, _, _ := strings.Cut(collation, "_")
-			found[name] = fmt.Sprintf("_%s X'%s' COLLATE `%s`", charset, digits, collation)
-			if text, err := hex.DecodeString(digits); err == nil && collation == "binary" && numberForm.Match(text) {
-				found[name] = string(text)
-			}
+		if values[i].Valid {
+			rows = append(rows, [3]string{name, values[i].String, map[string]string{"database": "client"}[name]})
 		}
 	}
-	return found, err
-}
-
-// writeSettings applies changes to a connection. In PostgreSQL they end with the transaction, and a change of "database" fails.
-// In MySQL they last, and the role is set first, because it decides which databases may be used.
-func (p Pool) writeSettings(ctx context.Context, l lease, changes settings) error {
-	var parts []string
-	role := "role"
-	for _, name := range slices.Sorted(maps.Keys(changes)) {
-		switch value := cmp.Or(changes[name], "NULL"); {
-		case !p.isMySQL && name == "role":
-			role = "coalesce(nullif(" + value + ", session_user::text), 'none')"
-		case !p.isMySQL:
-			parts = slices.Insert(parts, 0, "set_config('"+name+"', "+value+", true)")
-		case name == "role":
-			parts = slices.Insert(parts, 0, "SET ROLE "+value)
-		case name == "database":
-			parts = append(parts, "USE "+value)
-		default:
-			parts = append(parts, "SET "+name+" = "+value)
-		}
-	}
-	if !p.isMySQL {
-		if len(parts) > 0 {
-			parts = slices.Insert(parts, 0, fmt.Sprintf(pgStrongerRole, role), fmt.Sprintf(pgStrongerRole, "'none'"))
-		}
-		parts = append(parts, "set_config('role', "+role+", true)")
-		_, err := askPostgres(ctx, l, "SELECT concat("+strings.Join(parts, ", ")+") FROM (SELECT current_setting('role') AS role OFFSET 0) before")
-		return err
-	}
-	for _, part := range parts {
-		if _, err := l.sql.ExecContext(ctx, part); err != nil {
-			return err
-		}
-	}
-	return nil
+	return rows, err
 }

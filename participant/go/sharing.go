@@ -2,368 +2,495 @@ package covenant
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
-	"sync/atomic"
 )
 
-// maxCheckouts is how many contexts a branch remembers the settings for.
-const maxCheckouts = 16
+// This file refuses work that would get other settings from a branch's one session than from the connection that it was sent on.
+// docs/internals/tenants.md has the steps, which have the same names in all libraries.
 
-// A seat is one connection or Tx of the application that shares a branch's session with the others. A statement on a pool is a
-// seat of its own.
-type seat struct {
-	// taken is the context with which the application would have taken the connection from its pool.
-	taken context.Context
-	// isLeft says that the application is done with the seat, so that its settings now hold for the other seats too.
-	isLeft atomic.Bool
-}
+const cureForTenants = "use a transaction for each tenant, qualified names, or one connection"
 
-// A change is what a statement has set.
-type change struct {
-	seat *seat
-	// inner is the outermost Tx if the change ends with that Tx, and otherwise nil.
-	inner *innerTx
-	// number is the value of sharing.count when the change was made.
-	number int
-	kind   settingKind
-	text   string
-	values settings
-}
-
-// A checkout has the settings that the pool's hooks give a connection for one context.
-type checkout struct {
-	taken    context.Context
-	settings settings
-}
-
-// sharing lets each seat keep its own settings on the one connection of a branch. The branch's connLock guards it. A reading is
-// one call of branch.read. docs/internals/tenants.md has the algorithm, which all libraries follow.
+// sharing has the seats of one branch, whose connLock guards it. It sends nothing until a setting has changed after some work.
 type sharing struct {
-	// first is the context with which the branch borrowed its connection.
-	first context.Context
-	// base is the first reading, and nil before it. left has the oldest changes of seats that have left, which hold for all.
-	// actual is what the session has now, apart from the pending change.
-	base, left, actual settings
-	// changes are those that are still in effect and not merged into left, oldest first.
-	changes []*change
-	// pending stands for the statements since the last reading, or is nil. Any of them may have changed a setting.
-	pending *change
-	// savepoints has the state at each savepoint, by its name.
-	savepoints map[string]savepoint
-	count      int
-	checkouts  []checkout
-	checks     deferredChecks
-	// outsideTx is the turn of the statements that are in no Tx.
-	outsideTx *turn
-	// early has the statements that beginAgain must repeat. It is nil after one that cannot be repeated.
-	early []pgStatement
-	// isStale says that a rollback has followed the last reading, hasWritten that the library has written a setting, and hasLock
-	// that the application ran LOCK before its first query.
-	isStale, hasWritten, hasLock bool
+	*branch
+	// taken is the context for which the pool's hooks have set the session up.
+	taken     context.Context
+	checkouts []checkout
+	seats     map[*holder]*seat
+	// handle is the seat of all statements directly on the handle, and what it sets holds for all. hooks owns what checkOut finds.
+	handle, hooks, current *seat
+	// guest has sent the last statement, which counts as the handle's unless the guest turns out to be a Conn.
+	guest   *holder
+	inForce changes
+	// checked has what each seat wanted when it last worked. For those names, it is enough that the session has worked.
+	checked map[*seat]changes
+	// free has the names that only the handle has set.
+	free map[string]bool
+	// worked has the settings of the work so far, and ended those with which turns have left uncommitted work.
+	worked settings
+	ended  []settings
+	// chosen has the names that somebody may have set, as of the last reading.
+	chosen     []string
+	savepoints []savepoint
+	// prepared has the texts that pgx runs for the names of prepared statements.
+	prepared map[string]string
+	lastCall string
+	clock    int
+	// These are the times of the first and the last statement that set or worked, of the turn's begin, of the last statement of
+	// any kind, and of the first work.
+	first, seatedAt, turn, last, worker int
+	// variables is how many of them the readings have.
+	variables int
+	// isContested says that a later turn has changed a setting, so all further work must have worked. isUnread says that the
+	// session still has the settings of the last work.
+	isContested, isUnread                                    bool
+	hasHandedOver, hasUnreadEnd, isDue, isInTx, isHookUndone bool
 }
 
-// A savepoint has the seat that set it, the number of changes before it, and whether a reading preceded it.
 type savepoint struct {
-	seat    *seat
-	count   int
-	hasBase bool
+	name  string
+	time  int
+	taken context.Context
 }
 
-func (b *branch) otherSettings(ctx context.Context, cause error) *Error {
-	if b.isBroken = true; ctx.Err() != nil {
-		return swallowed(b.name, cause)
-	} else if !b.session.isServerError(cause) {
-		return unreachable(b.name, cause)
+func newSharing(b *branch, taken context.Context) sharing {
+	taken = b.pool.hookKeys.frozen(taken)
+	return sharing{
+		branch: b, taken: taken, handle: &seat{server: b.pool.server, taken: taken, changes: changes{}}, hooks: &seat{server: b.pool.server},
+		seats: map[*holder]*seat{}, inForce: changes{}, checked: map[*seat]changes{}, free: map[string]bool{}, prepared: map[string]string{},
 	}
-	return cannotGetSettings(b.name, cause)
 }
 
-func cannotGetSettings(database string, why error) *Error {
-	return newError(ErrMisuse, "OTHER_SETTINGS", "a statement in %s was not sent, because it cannot get the settings of its own connection (%v); use one tenant in each transaction", database, why)
+func otherSettings(database, why, cure string) *Error {
+	return newError(ErrMisuse, "OTHER_SETTINGS", "a transaction has one session in %s, where %s; %s", database, why, cure)
+}
+
+func (s *sharing) refusal(format string, args ...any) *Error {
+	return otherSettings(s.name, fmt.Sprintf(format, args...), cureForTenants)
+}
+
+// unread is the error for a question about the settings that has failed, or nil.
+func (s *sharing) unread(ctx context.Context, cause error) *Error {
+	if cause == nil {
+		return nil
+	} else if s.isBroken = true; ctx.Err() != nil {
+		return swallowed(s.name, cause)
+	} else if !s.session.isServerError(cause) {
+		return unreachable(s.name, cause)
+	}
+	return s.refusal("the settings cannot be read (%v)", cause).from(cause)
 }
 
 // canAsk reports whether the settings can be read now. That is not so in SQLite, or in a failed transaction of PostgreSQL.
-func (b *branch) canAsk() bool {
-	_, isPostgres := b.session.(*postgresSession)
-	return isPostgres && b.session.failure() == nil || b.pool.isMySQL && !b.pool.hasDriver("sqlite")
+func (s *sharing) canAsk() bool {
+	_, isMySQL := s.session.(*mysqlSession)
+	_, isPostgres := s.session.(*postgresSession)
+	return isMySQL || isPostgres && s.session.failure() == nil
 }
 
-// read gets the session's settings from the server, and records the difference to actual as the values of the pending change.
-func (b *branch) read(ctx context.Context) *Error {
-	s := &b.sharing
-	now, err := b.pool.readSettings(ctx, b.lease)
-	if err != nil {
-		return b.otherSettings(ctx, err)
-	}
-	if s.base == nil {
-		s.base, s.left, s.actual = maps.Clone(now), settings{}, now
-	}
-	for name, value := range now {
-		if isVariable(name) && s.base[name] == "" {
-			s.base[name] = value
-		}
-	}
-	if c := s.pending; c != nil && !s.isStale {
-		c.values = s.actual.changesTo(now)
-		// A statement that makes a local value lasting causes no difference, so the names in its text count too.
-		for _, name := range matches(targetForm, strings.ToLower(c.text)) {
-			if now[name] != "" {
-				c.values[name] = now[name]
-			}
-		}
-		if len(c.values) > 0 {
-			s.changes = append(s.changes, c)
-		}
-		if c.inner == nil {
-			for name := range c.values {
-				delete(s.checks.ofWriter, name)
-			}
-		}
-	}
-	s.actual, s.pending, s.isStale = now, nil, false
-	return b.beginAgain(ctx)
+func (s *sharing) read(ctx context.Context) (now settings, _ *Error) {
+	var err error
+	now, s.chosen, err = s.pool.readSettings(ctx, s.lease)
+	return now, s.unread(ctx, err)
 }
 
-// settle reads the pending change, if there is one. It must precede a savepoint and the end of a Tx.
-func (b *branch) settle(ctx context.Context) *Error {
-	if b.sharing.pending == nil || !b.canAsk() {
+func (s *sharing) tick() int {
+	s.clock++
+	return s.clock
+}
+
+func (s *sharing) scan(texts []string, how traits) scanned {
+	if how.isPreparing {
+		return scanned{work: s.pool.scan(texts, nil).work}
+	}
+	for i, text := range texts {
+		if known, ok := s.prepared[text]; ok {
+			texts = slices.Concat(texts[:i], []string{known}, texts[i+1:])
+		}
+	}
+	return s.pool.scan(texts, how.args)
+}
+
+func (s *sharing) hasEarlierWork() bool {
+	return s.worker != 0 && s.worker < s.turn
+}
+
+// before comes before each statement.
+func (s *sharing) before(ctx context.Context, o origin, taken context.Context, found scanned) *Error {
+	own := s.seat(o.holder, o.inner != nil)
+	s.last, s.isInTx = s.tick(), o.inner != nil
+	for _, one := range found.savepoints {
+		s.follow(one[0], one[1], own)
+	}
+	if len(found.sets) == 0 && found.work == noWork || !s.canAsk() {
 		return nil
 	}
-	return b.read(ctx)
-}
-
-// hooked returns the settings that the pool's hooks would give the context taken, or nil if the branch's connection got the same.
-func (b *branch) hooked(ctx, taken context.Context) (settings, *Error) {
-	s, keys := &b.sharing, b.pool.hookKeys
-	if keys.areAlike(s.first, taken) {
-		return nil, nil
-	}
-	for _, known := range s.checkouts {
-		if keys.areAlike(known.taken, taken) && (known.settings == nil || b.pool.isComplete(known.settings)) {
-			return known.settings, nil
+	if _, isUse := found.sets["database"]; isUse && s.pool.isMySQL {
+		if err := s.pool.home.beforeUse(ctx, s.lease.sql); err != nil {
+			return s.unread(ctx, err)
 		}
 	}
-	found, err := b.pool.settingsFor(ctx, taken)
-	if err != nil && !b.hooksSetNothing(ctx, taken) {
-		return nil, cannotGetSettings(b.name, err)
-	}
-	s.checkouts = append(s.checkouts[max(0, len(s.checkouts)+1-maxCheckouts):], checkout{keys.frozen(taken), found})
-	return found, nil
-}
-
-// common returns the settings of a seat that has set nothing and has the branch's own context.
-func (b *branch) common() settings {
-	return b.wanted(&seat{taken: b.sharing.first}, nil)
-}
-
-// wanted returns a seat's settings. Each of these overrides the last: base, what other seats have left, hooked, its own changes.
-func (b *branch) wanted(own *seat, hooked settings) settings {
-	s := &b.sharing
-	// A lasting change reaches only seats with a like context, because the hooks would replace another tenant's settings.
-	reaches := func(c *change, taken context.Context) bool {
-		return c.seat.isLeft.Load() && (c.kind != setsLastingly || b.pool.hookKeys.areAlike(c.seat.taken, taken))
-	}
-	for len(s.savepoints) == 0 && len(s.changes) > 0 && reaches(s.changes[0], s.first) {
-		maps.Copy(s.left, s.changes[0].values)
-		s.changes = s.changes[1:]
-	}
-	wanted, chosen := s.base.with(s.left), settings{}
-	for _, c := range s.changes {
-		if reaches(c, own.taken) {
-			maps.Copy(wanted, c.values)
-		} else if c.seat == own {
-			maps.Copy(chosen, c.values)
-		}
-	}
-	if hooked != nil {
-		changes := s.base.changesTo(hooked)
-		b.pool.hookKeys.haveChosen.CompareAndSwap(false, len(changes) > 0)
-		maps.Copy(wanted, changes)
-	}
-	maps.Copy(wanted, chosen)
-	return wanted
-}
-
-// sit gives the connection the settings of the seat whose statement comes next.
-func (b *branch) sit(ctx context.Context, o origin, text string, kind settingKind) *Error {
-	s := &b.sharing
-	if b.transaction.covenant.sharingRule == SettingsShared {
-		return nil
-	}
-	defer b.noteEarly(text)
-	defer b.followSavepoint(o.seat, text)
-	if kind == setsUnseen && o.inner == nil && s.base == nil {
-		kind = setsNothing
-	}
-	// A reading or a writing would take the snapshot, which must follow SET TRANSACTION.
-	isEarly := !b.hasQuery && !b.pool.isMySQL && firstWord(text) == "SET" && isRepeatable(parameterForm.ReplaceAllString(text, "0"))
-	defer func() {
-		if !isEarly && !isAboutSavepoint(text) {
-			s.checks.ran(s.turnOf(o), kind == setsUnseen || kind == setsNothing && !looksLikeARead(text))
-		}
-	}()
-	if kind == setsNothing && (isEarly || s.base == nil && !s.isStale && b.pool.hookKeys.areAlike(s.first, o.seat.taken)) || !b.canAsk() {
-		return nil
-	}
-	if s.base == nil && s.hasLock && !b.hasQuery && !b.pool.isMySQL && b.pool.hookKeys.areAlike(s.first, o.seat.taken) {
-		// The application has locked a table and may lock more. Above READ COMMITTED, a reading would take the snapshot too
-		// early, and the application's queries would miss the last commits to those tables.
-		if level, err := b.session.isolation(ctx); err != nil || !strings.HasPrefix(level, "READ ") {
-			return err
-		}
-	}
-	if err := b.catchUp(ctx); err != nil {
+	isUsed := s.current != nil
+	s.handOver(own, taken)
+	if err := s.learnVariables(ctx); err != nil {
+		return err
+	} else if err := s.checkLastCall(ctx); err != nil {
+		return err
+	} else if err := s.checkOut(ctx, own, isUsed); err != nil {
 		return err
 	}
-	hooked, err := b.hooked(ctx, o.seat.taken)
-	if err != nil {
-		return err
+	if found.function != "" && s.hasHandedOver {
+		if err := s.pool.readCatalog(ctx, s.lease); err != nil {
+			return s.unread(ctx, err)
+		}
 	}
-	if c := s.pending; isEarly && s.early == nil && !s.isStale && c != nil && c.inner == nil && o.inner == nil && (c.seat == o.seat || c.seat.isLeft.Load()) {
-		c.kind, c.text = max(c.kind, kind), c.text+";"+text
+	if len(found.sets) > 0 || found.function != "" && s.pool.server.isSetter(found.function) {
+		return s.set(ctx, own, found)
+	}
+	err := s.work(ctx, own)
+	if found.function != "" && !s.hasHandedOver {
+		// The catalog is not read for a single connection, so the call counts both as work and as a setting.
+		s.putInForce(own.record(found, s.tick()))
+		s.lastCall = found.function
+	}
+	return err
+}
+
+// checkLastCall deals with a call that no reading has preceded, so that the settings of the work before it are not known.
+func (s *sharing) checkLastCall(ctx context.Context) *Error {
+	function := s.lastCall
+	if s.lastCall = ""; function == "" || !s.hasHandedOver {
 		return nil
 	}
-	if b.mustRead(o.seat, hooked, text, kind) {
-		if err := b.read(ctx); err != nil {
-			return err
+	if err := s.pool.readCatalog(ctx, s.lease); err != nil || !s.pool.server.isSetter(function) {
+		return s.unread(ctx, err)
+	} else if s.isContested {
+		return s.refusal("%.200s has changed a setting after earlier work", function)
+	}
+	s.worked, s.worker, s.isUnread = nil, 0, false
+	return nil
+}
+
+// learnVariables completes earlier readings with the variables that were not known then, and so have not been set since.
+func (s *sharing) learnVariables(ctx context.Context) *Error {
+	known := s.pool.server.add()
+	fresh := known[s.variables:]
+	if s.variables = len(known); len(fresh) == 0 {
+		return nil
+	}
+	s.isDue, s.checkouts = true, nil
+	maps.DeleteFunc(s.checked, func(one *seat, _ changes) bool { return s.hasOrigin(one) })
+	var now settings
+	for _, reading := range append([]settings{s.worked}, s.ended...) {
+		for _, name := range fresh {
+			if _, isRead := reading[name]; isRead || reading == nil {
+				continue
+			}
+			if now == nil {
+				var err *Error
+				if now, err = s.read(ctx); err != nil {
+					return err
+				}
+			}
+			reading[name] = now[name]
 		}
-	}
-	wrong := s.actual.changesTo(b.wanted(o.seat, hooked))
-	if o.inner == nil && (len(wrong) > 0 || kind == setsLastingly) {
-		s.outsideTx = new(turn)
-	}
-	if len(wrong) > 0 || kind == setsLastingly || kind != setsNothing && o.inner != nil {
-		if err := b.beforeChange(ctx, s.turnOf(o)); err != nil {
-			return err
-		}
-	}
-	// Only the role decides whether a SET works.
-	if _, hasRole := wrong["role"]; hasRole || !isEarly {
-		if err := b.write(ctx, wrong); err != nil {
-			return err
-		}
-	}
-	if s.pending == nil {
-		s.count++
-		s.pending = &change{number: s.count, kind: kind}
-		for i := o.inner; i != nil && kind != setsLastingly && !b.pool.isMySQL; i = i.parent {
-			s.pending.inner = i
-		}
-	}
-	if s.pending.seat = o.seat; kind > setsUnseen {
-		s.pending.text = text
 	}
 	return nil
 }
 
-func (s *sharing) turnOf(o origin) *turn {
-	t := s.outsideTx
-	for i := o.inner; i != nil; i = i.parent {
-		t = &i.turn
-	}
-	return t
-}
-
-// mustRead reports whether a statement needs a reading first. Consecutive ordinary statements of one seat need none.
-func (b *branch) mustRead(own *seat, hooked settings, text string, kind settingKind) bool {
-	s := &b.sharing
-	if s.base == nil || s.isStale || !b.pool.isComplete(s.actual) && !isAboutLastStatement(text) {
-		return true
-	}
-	c := s.pending
-	return c != nil && (max(c.kind, kind) > setsUnseen || c.seat != own && (!c.seat.isLeft.Load() || kind == setsUnseen && len(b.inners) > 0) ||
-		firstWord(text) == "SAVEPOINT" || len(s.actual.changesTo(b.wanted(own, hooked))) > 0)
-}
-
-func (b *branch) write(ctx context.Context, changes settings) *Error {
-	s := &b.sharing
-	if len(changes) == 0 {
-		return nil
-	}
-	if err := b.pool.writeSettings(ctx, b.lease, changes); err != nil {
-		return b.otherSettings(ctx, err)
-	}
-	for name, value := range changes {
-		if _, isKept := s.checks.ofWriter[name]; s.checks.ofWriter != nil && !isKept {
-			s.checks.ofWriter[name] = s.actual[name]
+// handOver gives a seat the turn. The handle counts as another connection if the hooks may tell its contexts apart.
+func (s *sharing) handOver(own *seat, taken context.Context) {
+	isOther := own != s.current
+	if own == s.handle {
+		if !s.pool.areAlike(own.taken, taken) {
+			isOther = true
+			delete(s.checked, own)
 		}
-		s.actual[name] = value
+		own.taken = s.pool.hookKeys.frozen(taken)
 	}
-	s.hasWritten, s.early = true, nil
+	if s.current == nil {
+		s.first = s.last
+	} else if isOther {
+		s.endTurn()
+	}
+	s.current, s.seatedAt, s.isDue = own, s.last, s.isDue || isOther
+}
+
+func (s *sharing) endTurn() {
+	s.hasUnreadEnd = s.hasUnreadEnd || s.current.hasUncommitted
+	s.turn, s.hasHandedOver, s.isDue = s.tick(), true, true
+}
+
+// end follows the end of an outermost Tx. MySQL's rollback undoes no setting.
+func (s *sharing) end(own *seat, keep bool, since int) {
+	own.end(keep || s.pool.isMySQL, since)
+	if own.hasUncommitted = own.hasUncommitted && keep; own == s.current {
+		s.endTurn()
+	}
+	own.hasUncommitted = false
+}
+
+// leavesWork follows work, which outside a Tx would commit at once.
+func (s *sharing) leavesWork(own *seat) {
+	own.hasUncommitted, s.hasUnreadEnd = s.isInTx, s.hasUnreadEnd || !s.isInTx
+}
+
+func (s *sharing) set(ctx context.Context, own *seat, found scanned) *Error {
+	if found.work == workBefore {
+		// What has followed the same statement in an earlier turn is no reason to refuse it, as it may be set up next.
+		until := s.tick()
+		for _, c := range s.inForce {
+			if c.key == found.text {
+				until = min(until, c.time)
+			}
+		}
+		if err := s.checkOwn(ctx, own, until); err != nil {
+			return err
+		}
+	}
+	made := own.record(found, s.tick())
+	if slices.ContainsFunc(made, func(c *change) bool { return !s.isRepeat(c) }) {
+		if err := s.note(ctx); err != nil {
+			return err
+		}
+		s.isContested = s.isContested || s.hasEarlierWork()
+	}
+	if s.putInForce(made); found.work != noWork {
+		s.leavesWork(own)
+	}
+	if found.work == workAfter {
+		return s.checkOwn(ctx, own, s.tick())
+	}
 	return nil
 }
 
-// noteEarly adds a statement to early, or sets early to nil if beginAgain could not repeat the statement.
-func (b *branch) noteEarly(text string) {
-	s := &b.sharing
-	s.hasLock = s.hasLock || !b.hasQuery && firstWord(text) == "LOCK"
-	if s.early == nil || b.hasQuery || b.isUnread || !isRepeatable(text) {
-		s.early = nil
-	} else {
-		s.early = append(s.early, pgSQL(text+"\n"))
+func (s *sharing) isRepeat(c *change) bool {
+	if s.inForce.key(c.name) != c.key {
+		return false
 	}
+	for _, one := range s.inForce {
+		if one.time > s.inForce[c.name].time && one.key != c.key && (c.isOpaque() || one.isOpaque()) {
+			return false
+		}
+	}
+	return true
 }
 
-// beginAgain restarts a transaction in which only a reading has taken the snapshot, and repeats the statements so far. The
-// application may still want to choose its isolation level or lock a table.
-func (b *branch) beginAgain(ctx context.Context) *Error {
-	p, isPostgres := b.session.(*postgresSession)
-	if !isPostgres || b.hasQuery || b.sharing.early == nil {
+func (s *sharing) putInForce(made []*change) {
+	for _, c := range made {
+		s.free[c.name] = c.seat == s.handle && (s.free[c.name] || s.inForce[c.name] == nil)
+		c.covered, s.inForce[c.name] = s.inForce[c.name], c
+	}
+	s.isDue = true
+}
+
+// note reads the settings of the work so far, because they are about to change.
+func (s *sharing) note(ctx context.Context) *Error {
+	if !s.isUnread && !s.hasUnreadEnd {
 		return nil
 	}
-	if _, err := p.run(ctx, append([]pgStatement{pgSQL("ROLLBACK AND CHAIN")}, b.sharing.early...)...); err != nil {
-		return p.explainOwn(err)
-	}
-	p.openFlag, b.told = "", toldNothing
-	return b.announce(ctx)
+	now, err := s.read(ctx)
+	s.keep(now)
+	return err
 }
 
-// followSavepoint learns of the application's own savepoints, such as those of GORM.
-func (b *branch) followSavepoint(own *seat, text string) {
-	if !isAboutSavepoint(strings.TrimRight(text, "; \n")) {
+func (s *sharing) keep(now settings) {
+	if s.isUnread {
+		s.worked = now
+	}
+	if s.hasUnreadEnd && !s.pool.isMySQL && !slices.ContainsFunc(s.ended, func(one settings) bool { return maps.Equal(one, now) }) {
+		s.ended = append(s.ended, now)
+	}
+	s.isUnread, s.hasUnreadEnd = false, false
+}
+
+func (s *sharing) work(ctx context.Context, own *seat) *Error {
+	if s.worker == 0 {
+		s.worker = s.tick()
+	}
+	if !s.isUnread && s.isContested && s.worked != nil {
+		if now, err := s.read(ctx); err != nil {
+			return err
+		} else if err := s.compare(s.worked, now, "earlier work had", s.isFree); err != nil {
+			return err
+		}
+	} else if !s.isUnread {
+		clear(s.checked)
+	}
+	s.isUnread = true
+	if s.leavesWork(own); !s.isDue {
+		return nil
+	}
+	err := s.checkOwn(ctx, own, s.tick())
+	s.checked[own], s.isDue = s.wanted(own), false
+	return err
+}
+
+func (s *sharing) isSetter(name string) bool {
+	return !isCall(name) || s.pool.server.isSetter(strings.TrimSuffix(name, callSuffix))
+}
+
+// checkOwn refuses work if the session has something from before until that the seat would not have by itself.
+func (s *sharing) checkOwn(ctx context.Context, own *seat, until int) *Error {
+	var checked changes
+	if s.isUnread {
+		checked = s.checked[own]
+	}
+	if slices.ContainsFunc(s.doubtful(own, checked, until), isCall) {
+		if err := s.pool.readCatalog(ctx, s.lease); err != nil {
+			return s.unread(ctx, err)
+		}
+	}
+	// Only the catalog has told which calls set anything, and which of them last.
+	doubtful := slices.DeleteFunc(s.doubtful(own, checked, until), func(name string) bool { return !s.isSetter(name) })
+	isNew, wanted := checked == nil && s.hasOrigin(own), s.wanted(own)
+	if len(doubtful) == 0 && !isNew {
+		return nil
+	}
+	now, err := s.read(ctx)
+	if err != nil {
+		return err
+	}
+	hasForeign := func(test func(*change) bool) bool {
+		return slices.ContainsFunc(doubtful, func(name string) bool { return s.inForce[name] != nil && test(s.inForce[name]) })
+	}
+	for _, name := range slices.Sorted(maps.Keys(wanted)) {
+		c := wanted[name]
+		isCovered := hasForeign(func(one *change) bool { return one.time > c.time && (c.isOpaque() || one.isOpaque()) })
+		if !slices.Contains(doubtful, name) && (!isCovered || checked.key(name) == c.key || !s.isSetter(name)) {
+			continue
+		} else if c.isOpaque() {
+			return s.refusal("a setting has changed, but its connection has run %.400s", c.text)
+		}
+		return s.refusal("%s is %s, but its connection has run %.400s", name, now.shown(name), c.text)
+	}
+	isAll := isNew || hasForeign((*change).isOpaque)
+	isExcused := func(name string) bool { return wanted[name] != nil || !isAll && !slices.Contains(doubtful, name) }
+	chosen := slices.DeleteFunc(s.chosen, isExcused)
+	if !s.hasOrigin(own) && len(chosen) == 0 && !hasForeign(func(one *change) bool { return !one.isOpaque() }) {
+		return nil
+	}
+	origin, cause := s.ask(ctx, own)
+	switch {
+	case cause == nil:
+		return s.compare(origin, now, "its connection has", isExcused)
+	case ctx.Err() != nil:
+		return swallowed(s.name, ctx.Err())
+	case len(doubtful) == 0:
+		return otherSettings(s.name, fmt.Sprintf("the pool's hooks may give another context other settings, and cannot be asked (%v)", cause), cureForHooks)
+	case len(chosen) == 0:
+		chosen = doubtful
+	}
+	return s.refusal("%s is %s from earlier work, but its connection has not set it", slices.Min(chosen), now.shown(slices.Min(chosen)))
+}
+
+func (s *sharing) doubtful(own *seat, checked changes, until int) (names []string) {
+	wanted, all := s.wanted(own), maps.Clone(s.inForce)
+	maps.Copy(all, wanted)
+	for name := range all {
+		isExcused := s.inForce[name] != nil && s.inForce[name].time >= until || checked != nil && checked.key(name) == wanted.key(name)
+		if s.inForce.key(name) != wanted.key(name) && !isExcused {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+func (s *sharing) isFree(name string) bool {
+	return s.free[name]
+}
+
+func (s *sharing) compare(right, now settings, whose string, isExcused func(string) bool) *Error {
+	if names := slices.DeleteFunc(now.difference(right), isExcused); len(names) > 0 {
+		return s.refusal("%s is %s, but %s %s", names[0], now.shown(names[0]), whose, right.shown(names[0]))
+	}
+	return nil
+}
+
+// follow learns of a SAVEPOINT, a RELEASE or a ROLLBACK to one. own is nil for that of a child.
+func (s *sharing) follow(word, name string, own *seat) {
+	if word == "SAVEPOINT" {
+		s.savepoints = append(s.savepoints, savepoint{name, s.tick(), s.taken})
 		return
 	}
-	text = strings.ToLower(strings.ReplaceAll(text, `"`, ""))
-	if found := savepointForm.FindStringSubmatch(text); found != nil {
-		b.sharing.noteSavepoint(found[1]+found[2], own)
-	} else if found := rollbackToForm.FindStringSubmatch(text); found != nil {
-		b.undone(found[1] + found[2])
+	for at, one := range slices.Backward(s.savepoints) {
+		if one.name == name {
+			if s.savepoints = s.savepoints[:at]; word == "ROLLBACK" {
+				s.undo(one, own)
+				s.savepoints = append(s.savepoints, one)
+			}
+			return
+		}
 	}
 }
 
-// noteSavepoint records a savepoint. own is nil for that of a child, whose abort undoes the changes of all seats.
-func (s *sharing) noteSavepoint(name string, own *seat) {
-	s.savepoints[name] = savepoint{own, s.count, s.base != nil}
-}
-
-// undone drops the changes that a rollback to a savepoint has undone. In MySQL, a rollback undoes no setting.
-func (b *branch) undone(name string) {
-	s := &b.sharing
-	if s.isStale = s.isStale || !b.pool.isMySQL && s.base != nil; s.isStale {
-		at, isKnown := s.savepoints[name]
-		if isKnown && !at.hasBase {
-			s.base = nil
-		}
-		isUndone := func(c *change) bool {
-			return isKnown && c.number > at.count && (at.seat == nil || at.seat == c.seat || at.seat.isLeft.Load())
-		}
-		s.changes, s.checks.isStale = slices.DeleteFunc(s.changes, isUndone), s.checks.canTell == "true"
+// undo follows a rollback to a savepoint. Other seats than own still want their changes, unless a child was aborted.
+func (s *sharing) undo(to savepoint, own *seat) {
+	if !s.pool.isMySQL {
+		s.taken = to.taken
+		s.takeBack(to.time, own)
 	}
 }
 
-// endInner ends the local settings of an outermost Tx.
-func (s *sharing) endInner(i *innerTx) {
-	s.changes = slices.DeleteFunc(s.changes, func(c *change) bool { return c.inner == i })
-	maps.DeleteFunc(s.savepoints, func(name string, at savepoint) bool {
-		return name == i.savepoint || i.parent == nil && at.seat == i.seat
-	})
+// failed says that the last statement has failed, and so has set nothing.
+func (s *sharing) failed() {
+	s.takeBack(s.last, nil)
 }
 
-// mayKeepSettings reports whether the connection may keep settings that the application will not reset on it.
-func (b *branch) mayKeepSettings() bool {
-	isHeld := func(c *change) bool { return c != nil && c.kind == setsLastingly && !c.seat.isLeft.Load() }
-	s := &b.sharing
-	return b.pool.isMySQL && s.hasWritten || isHeld(s.pending) || slices.ContainsFunc(s.changes, isHeld)
+func (s *sharing) takeBack(time int, own *seat) {
+	for name, last := range s.inForce {
+		c := last
+		for ; c != nil && c.time > time; c = c.covered {
+			c.isDropped, s.isDue, s.isHookUndone = c.isDropped || own == nil || c.seat == own, true, s.isHookUndone || c.seat == s.hooks
+		}
+		if s.inForce[name] = c; c == nil {
+			delete(s.inForce, name)
+		}
+		setters, isFresh := s.pool.server.catalog()
+		if c != last && (last.seat == s.hooks || s.inForce.key(name) != last.key) && (!isCall(name) || !isFresh || len(setters) > 0 || s.isSetter(name)) {
+			s.isUnread, s.hasUnreadEnd = false, false
+			clear(s.checked)
+		}
+	}
+}
+
+// beforeCommit refuses the commit if it would give deferred triggers other settings than their own connection's commit.
+func (s *sharing) beforeCommit(ctx context.Context) *Error {
+	if s.settleGuest(); len(s.ended) == 0 && (!s.isContested || s.lastCall == "") || !s.canAsk() {
+		return nil
+	}
+	if err := s.checkLastCall(ctx); err != nil || len(s.ended) == 0 {
+		return err
+	}
+	now, err := s.read(ctx)
+	if err != nil {
+		return err
+	}
+	for _, one := range s.ended {
+		if refusal := s.compare(one, now, "the deferred triggers of earlier work need", s.isFree); refusal != nil {
+			if found, err := askPostgres(ctx, s.lease, pgHasDeferredTriggers); err != nil || found == "" {
+				return s.unread(ctx, err)
+			}
+			return refusal
+		}
+	}
+	return nil
+}
+
+// isSpoiled reports whether the connection keeps a setting that the application will not reset on it, so that it must be closed.
+// That is also so if a rollback has undone a hook's change, which the hook may remember.
+func (s *sharing) isSpoiled(hasFailed bool) bool {
+	s.settleGuest()
+	for _, c := range s.inForce {
+		for c != nil && c.seat != s.hooks && !c.isLasting() {
+			c = c.covered
+		}
+		if c != nil && c.seat != s.handle && (hasFailed || c.isDropped || c.seat.holder != nil && !c.seat.holder.isLeft.Load()) {
+			return true
+		}
+	}
+	return s.isHookUndone
 }

@@ -83,14 +83,14 @@ func (p *proxy) IsValid() bool {
 
 // ResetSession is how database/sql says that the application takes the connection again.
 func (p *proxy) ResetSession(ctx context.Context) error {
-	p.seat = &seat{taken: ctx}
+	p.holder = &holder{taken: ctx}
 	return nil
 }
 
 func (p *proxy) Close() error {
-	p.seat.isLeft.Store(true)
+	p.holder.isLeft.Store(true)
 	// An idle proxy must not keep the values of a request.
-	p.seat, p.chosen, p.chosenIn = &seat{taken: context.Background()}, nil, nil
+	p.holder, p.chosen, p.chosenIn = &holder{taken: context.Background()}, nil, nil
 	p.giveBack()
 	return nil
 }
@@ -139,7 +139,7 @@ func (p *proxy) useConn(ctx context.Context, use func() error) (err error) {
 	}
 	pool := p.pool().sql
 	for tries := pool.Stats().Idle; ; tries-- {
-		if p.conn, err = pool.Conn(poolContext{ctx, p.seat.taken, p.pool().hookKeys}); err == ctx.Err() && err != nil {
+		if p.conn, err = pool.Conn(poolContext{ctx, p.holder.taken, p.pool().hookKeys}); err == ctx.Err() && err != nil {
 			return err
 		} else if err != nil {
 			return noConnection(p.database, err)
@@ -165,22 +165,24 @@ func (p *proxy) send(ctx context.Context, query string, args []any, call func(co
 	if err != nil {
 		return err
 	}
-	if pool := p.pool(); pool.isMySQL && firstWord(query) == "USE" {
-		pool.home.hasUse.Store(true)
-	}
 	if in != nil {
 		s, err := p.start(ctx, in, traitsOf(args), query)
 		if err != nil {
 			return err
 		}
 		err = s.run(func() (bool, error) { return call(s.ctx, s.branch.lease.sql, s) })
-		if err == nil && p.inner == nil && s.kind == setsLastingly && onlySets(query) {
+		if err == nil && p.inner == nil && s.found.isLastingChoice() {
 			p.chosen, p.chosenIn = append(p.chosen, choice{query, args}), in.transaction
 		}
 		return err
 	}
 	p.warnIfStray(ctx, query)
 	return p.useConn(ctx, func() error {
+		if pool := p.pool(); pool.isMySQL && firstWord(query) == "USE" {
+			if err := pool.home.beforeUse(ctx, p.conn); err != nil {
+				return err
+			}
+		}
 		on, alone := querier(p.conn), &unjoined{}
 		if p.tx != nil {
 			on = p.tx

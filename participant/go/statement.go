@@ -24,7 +24,7 @@ type statement struct {
 	scope  *scope
 	branch *branch
 	query  string
-	kind   settingKind
+	found  scanned
 	// isReadOnly says that the server refuses its writes.
 	isReadOnly bool
 	// ctx ends with the application's context, and with the transaction's.
@@ -44,12 +44,11 @@ func (o origin) start(ctx context.Context, in *scope, how traits, queries ...str
 	if !o.pool().isMySQL && (how.isOpaque || slices.ContainsFunc(queries, isHardToRead)) {
 		next = unreadable
 	}
-	if o.seat == nil {
-		o.seat = &seat{taken: ctx}
-		o.seat.isLeft.Store(true)
+	taken := ctx
+	if o.holder != nil {
+		taken = o.holder.taken
 	}
-	kind := o.pool().learn(text)
-	s, err := in.statement(ctx, o.database, use{next: next, taken: o.seat.taken})
+	s, err := in.statement(ctx, o.database, use{next: next, taken: taken})
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +58,8 @@ func (o origin) start(ctx context.Context, in *scope, how traits, queries ...str
 		err = cmp.Or(err, o.inner.admit(b, query), b.session.admit(s.ctx, query))
 	}
 	if err == nil {
-		if err = b.sit(s.ctx, o, text, kind); err == nil {
+		s.found = b.sharing.scan(queries, how)
+		if err = b.sharing.before(s.ctx, o, taken, s.found); err == nil {
 			err = s.forbidWrites(o.inner, text)
 		}
 		if err != nil {
@@ -70,7 +70,7 @@ func (o origin) start(ctx context.Context, in *scope, how traits, queries ...str
 		defer s.leave()
 		return nil, in.transaction.fail(err)
 	}
-	s.query, s.kind, b.isCached = text, kind, how.isCached
+	s.query, b.isCached = text, how.isCached
 	b.noteStatement(o.inner, !s.isReadOnly && (len(queries) != 1 || !looksLikeARead(s.query)))
 	return s, nil
 }
@@ -263,6 +263,7 @@ func (s *statement) end(err error) {
 		t.mu.Lock()
 		b.lastError = err
 		t.mu.Unlock()
+		b.sharing.failed()
 		// A read-only Tx that refuses a write says nothing about the server.
 		if code := troubleIn(err); !s.isReadOnly || code != "25006" {
 			b.report(code)

@@ -7,242 +7,124 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/jackc/pgx/v5/stdlib"
 )
 
-type tenantKey struct{}
-
-const lookInOrders = "SELECT concat(current_setting('search_path'), ' ', current_user, ' ', current_setting('app.tenant', true))"
-
-func choosing(tenant string, isLocal bool) string {
-	verb, role := map[bool]string{false: "SET", true: "SET LOCAL"}[isLocal], map[bool]string{false: "none", true: "pg_read_all_stats"}[tenant == "red"]
-	return fmt.Sprintf("%s search_path = %s; SELECT set_config('app.tenant', '%[2]s', %[3]v); %[1]s ROLE %[4]s", verb, tenant, isLocal, role)
-}
-
-func chooseByContext(ctx context.Context, conn *pgx.Conn) error {
-	tenant, _ := ctx.Value(tenantKey{}).(string)
-	_, err := conn.Exec(ctx, choosing(cmp.Or(tenant, "public"), false))
+// inTurn runs each list of statements in a Tx of its own.
+func inTurn(ctx context.Context, pool visitor, turns ...[]string) (err error) {
+	for _, statements := range turns {
+		tx, end := pool.begin(ctx)
+		for _, statement := range statements {
+			err = cmp.Or(err, tx.exec(ctx, statement))
+		}
+		if err = cmp.Or(err, end(true)); err != nil {
+			break
+		}
+	}
 	return err
 }
 
-// A visitor is a pool, a Conn or a Tx.
-type visitor struct {
-	exec  func(ctx context.Context, query string) error
-	look  func(ctx context.Context) (string, error)
-	begin func(ctx context.Context) (_ visitor, end func(keep bool) error)
-}
-
-type pgxUser interface {
-	pgxQuerier
-	Begin(context.Context) (pgx.Tx, error)
-	QueryRow(context.Context, string, ...any) pgx.Row
-}
-
-func pgxVisitor(db pgxUser) visitor {
-	return visitor{
-		exec: func(ctx context.Context, query string) error { _, err := db.Exec(ctx, query); return err },
-		look: func(ctx context.Context) (seen string, err error) {
-			err = db.QueryRow(ctx, lookInOrders).Scan(&seen)
-			return seen, err
-		},
-		begin: func(ctx context.Context) (visitor, func(bool) error) {
-			tx := must(db.Begin(ctx))
-			return pgxVisitor(tx), func(keep bool) error {
-				return map[bool]func(context.Context) error{true: tx.Commit, false: tx.Rollback}[keep](ctx)
-			}
-		},
-	}
-}
-
-type sqlUser interface {
-	querier
-	QueryRowContext(context.Context, string, ...any) *sql.Row
-}
-
-func sqlVisitor(db sqlUser, look string) (v visitor) {
-	v.exec = func(ctx context.Context, query string) error { _, err := db.ExecContext(ctx, query); return err }
-	v.look = func(ctx context.Context) (seen string, err error) {
-		err = db.QueryRowContext(ctx, look).Scan(&seen)
-		return seen, err
-	}
-	v.begin = func(ctx context.Context) (visitor, func(bool) error) {
-		if pool, ok := db.(*sql.DB); ok {
-			tx := must(pool.BeginTx(ctx, nil))
-			return sqlVisitor(tx, look), func(keep bool) error { return map[bool]func() error{true: tx.Commit, false: tx.Rollback}[keep]() }
-		}
-		name := fmt.Sprint("SAVEPOINT s", rand.Uint64())
-		must(0, v.exec(ctx, name))
-		return v, func(keep bool) error {
-			return v.exec(ctx, map[bool]string{true: "RELEASE ", false: "ROLLBACK TO "}[keep]+name)
-		}
-	}
-	return v
-}
-
-// lateTables has one for each set of settings, because a trigger can get only one.
-var lateTables []string
-
-func tableFor(settings string) int {
-	if !slices.Contains(lateTables, settings) {
-		lateTables = append(lateTables, settings)
-	}
-	return slices.Index(lateTables, settings)
-}
-
-// withLateTables makes tables whose deferred triggers note their settings. The result takes those notes.
-func withLateTables(t *testing.T, db *sql.DB) func() string {
-	must(db.Exec(`CREATE TABLE public.go_late (seen text); GRANT ALL ON public.go_late TO PUBLIC;
-CREATE FUNCTION public.go_note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO public.go_late ` + lookInOrders + `; RETURN NULL; END $$`))
-	for at := range 12 {
-		must(db.Exec(fmt.Sprintf(`CREATE TABLE public.go_late_%d (); GRANT ALL ON public.go_late_%[1]d TO PUBLIC;
-CREATE CONSTRAINT TRIGGER go_late_%[1]d AFTER INSERT ON public.go_late_%[1]d INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION public.go_note()`, at)))
-		t.Cleanup(func() { must(db.Exec(fmt.Sprintf("DROP TABLE public.go_late_%d", at))) })
-	}
-	t.Cleanup(func() { must(db.Exec("DROP TABLE public.go_late; DROP FUNCTION public.go_note CASCADE")) })
-	return func() (seen string) {
-		succeed(t, db.QueryRow("WITH d AS (DELETE FROM public.go_late RETURNING seen) SELECT concat(array_agg(seen ORDER BY seen)) FROM d").Scan(&seen))
-		return seen
-	}
-}
-
-// visit runs a random program, and returns what its statements have seen. Only a Tx that commits may have work beside it.
-func visit(ctx context.Context, dice *rand.Rand, pool, on visitor, depth int, isKept bool) (seen []string) {
-	for range 6 - depth {
-		tenant := []string{"red", "blue", ""}[dice.IntN(3)]
-		ctx := context.WithValue(ctx, tenantKey{}, tenant)
-		switch step, keep := dice.IntN(4), dice.IntN(2) == 0; {
-		case step == 0 && depth > 0:
-			must(0, on.exec(ctx, choosing(cmp.Or(tenant, "green"), true)))
-		case step <= 1 && depth < 2:
-			tx, end := on.begin(ctx)
-			seen = append(seen, visit(ctx, dice, pool, tx, depth+1, isKept && keep)...)
-			must(0, end(keep))
-		case step == 2 && depth == 1 && keep:
-			// It ends its Tx, so that the trigger has these settings without a block too.
-			must(0, on.exec(ctx, fmt.Sprintf("INSERT INTO public.go_late_%d DEFAULT VALUES", tableFor(must(on.look(ctx))))))
-			return seen
-		case step == 2 && isKept:
-			seen = append(seen, must(pool.look(ctx)))
-		default:
-			seen = append(seen, must(on.look(ctx)))
-		}
-	}
-	return seen
-}
-
-func hookedPgx(t *testing.T, most int32) Pool {
-	config := must(pgxpool.ParseConfig(env(t, "ORDERS_URL")))
-	config.MaxConns, config.PrepareConn = most, func(ctx context.Context, conn *pgx.Conn) (bool, error) { return true, chooseByContext(ctx, conn) }
-	pool := must(pgxpool.NewWithConfig(t.Context(), config))
-	t.Cleanup(pool.Close)
-	return Pgx(pool)
-}
-
-func TestAStatementHasTheSameTenantAsWithoutABlock(t *testing.T) {
-	hooked := stdlib.OpenDB(*must(pgx.ParseConfig(env(t, "ORDERS_URL"))), stdlib.OptionAfterConnect(chooseByContext), stdlib.OptionResetSession(chooseByContext))
-	t.Cleanup(func() { succeed(t, hooked.Close()) })
-	with := func(pool Pool) func(*Config) { return func(c *Config) { c.Databases["orders"] = pool } }
-	for name, change := range map[string]func(*Config){"pgx": withPgx(t), "pq": withPq(t), "PrepareConn": with(hookedPgx(t, 4)), "ResetSession": with(Postgres(hooked))} {
-		t.Run(name, func(t *testing.T) {
-			s := newShop(t, change)
-			plain, ours := pgxVisitor(s.pools["orders"].pgx), pgxVisitor(s.Pgx("orders"))
-			if pool := s.pools["orders"].sql; pool != nil {
-				plain, ours = sqlVisitor(pool, lookInOrders), sqlVisitor(s.DB("orders"), lookInOrders)
-			}
-			takeNotes := withLateTables(t, s.direct["orders"])
-			for seed := range uint64(24) {
-				want := visit(t.Context(), rand.New(rand.NewPCG(seed, 0)), plain, plain, 0, true)
-				notes := takeNotes()
-				succeed(t, s.run([]string{"", fmt.Sprint(rand.Uint64())}[seed%2], func(ctx context.Context) error {
-					equal(t, visit(ctx, rand.New(rand.NewPCG(seed, 0)), ours, ours, 0, true), want)
-					return nil
-				}))
-				equal(t, takeNotes(), notes)
-			}
-			if len(lateTables) < 3 {
-				t.Fatalf("the triggers had only %q", lateTables)
-			}
+func TestTheErrorNamesTheSettingBothValuesAndTheCure(t *testing.T) {
+	s := newShop(t)
+	withLateTable(t, s.direct["orders"])
+	for _, one := range [][4]string{
+		{"orders", "SET LOCAL app.tenant = 'red'", "SET LOCAL app.tenant = 'blue'", "app.tenant is 'blue', but earlier work had 'red'"},
+		{"orders", "SET LOCAL search_path = red", "SELECT 1", "search_path is 'red', but its connection has the default"},
+		{"orders", "SELECT 1", "SET ROLE pg_read_all_stats", "role is 'pg_read_all_stats', but earlier work had the default"},
+		{"orders", "SELECT go_become('red')", "SELECT 1", "app.tenant is 'red', but its connection has the default"},
+		{"stock", "SET @tenant = 'red'", "SELECT @tenant := 'blue'", "@tenant is 'red', but its connection has the default"},
+		{"stock", "USE other", "SELECT 1", "database is 'other', but its connection has 'stock'"},
+	} {
+		s.refused(ErrMisuse, "a transaction has one session in "+one[0]+", where "+one[3]+"; "+cureForTenants, func(ctx context.Context) error {
+			return careless(inTurn(ctx, sqlVisitor(s.DB(one[0]), ""), []string{one[1], "SELECT 2"}, []string{one[2], "SELECT 2"}))
 		})
 	}
 }
 
-func TestASettingThatChangesNothingGivesNoTriggerALaterTenant(t *testing.T) {
-	s := newShop(t, withPgx(t))
-	takeNotes := withLateTables(t, s.direct["orders"])
-	first, second := "INSERT INTO public.go_late_0 DEFAULT VALUES", "INSERT INTO public.go_late_1 DEFAULT VALUES"
-	program := func(ctx context.Context, pool visitor) error {
-		for _, statements := range [][]string{{first}, {first, "SET LOCAL work_mem TO DEFAULT"}, {choosing("red", true), second}} {
-			tx, end := pool.begin(ctx)
-			for _, statement := range statements {
-				succeed(t, tx.exec(ctx, statement))
-			}
-			succeed(t, end(true))
+func TestProgramsThatSetNothingOrTheSameNeedNoReading(t *testing.T) {
+	eachDriver(t, func(t *testing.T, s *shop, database string) {
+		pool, choice := sqlVisitor(s.DB(database), ""), "SET @tenant = 'red'"
+		if database == "orders" {
+			_, pool = s.visitors()
+			choice = choosing("blue", true)
 		}
-		return nil
-	}
-	succeed(t, program(t.Context(), pgxVisitor(s.pools["orders"].pgx)))
-	notes := takeNotes()
-	succeed(t, s.run("", func(ctx context.Context) error { return program(ctx, pgxVisitor(s.Pgx("orders"))) }))
-	equal(t, takeNotes(), notes)
-}
-
-// onlyOne is a pool of each kind with one connection. If the server isFull, it gets no other.
-func onlyOne(t *testing.T, hook func(context.Context, *pgx.Conn) error, isFull bool) (shops []*shop, visitors []visitor) {
-	limit := func() func(context.Context, *pgx.ConnConfig) error {
-		var count atomic.Int32
-		return func(context.Context, *pgx.ConnConfig) error {
-			if count.Add(1) > 1 && isFull {
-				return errors.New("too many connections")
-			}
-			return nil
-		}
-	}
-	config := must(pgxpool.ParseConfig(env(t, "ORDERS_URL")))
-	config.MaxConns, config.BeforeConnect, config.PrepareConn = 1, limit(), func(ctx context.Context, conn *pgx.Conn) (bool, error) { return true, hook(ctx, conn) }
-	pool := must(pgxpool.NewWithConfig(t.Context(), config))
-	db := stdlib.OpenDB(*config.ConnConfig, stdlib.OptionBeforeConnect(limit()), stdlib.OptionAfterConnect(hook), stdlib.OptionResetSession(hook))
-	db.SetMaxOpenConns(1)
-	t.Cleanup(func() {
-		pool.Close()
-		equal(t, db.Stats().MaxOpenConnections, 1)
-		succeed(t, db.Close())
-	})
-	for _, one := range []Pool{Pgx(pool), Postgres(db)} {
-		shops = append(shops, newShop(t, func(c *Config) { c.Databases["orders"] = one }))
-	}
-	return shops, []visitor{pgxVisitor(shops[0].Pgx("orders")), sqlVisitor(shops[1].DB("orders"), lookInOrders)}
-}
-
-func TestAHookIsAskedAlsoWhenItsPoolIsFull(t *testing.T) {
-	shops, visitors := onlyOne(t, chooseByContext, false)
-	for at, s := range shops {
 		succeed(t, s.run("", func(ctx context.Context) error {
-			for _, tenant := range []string{"blue", "green", "blue"} {
-				equal(t, must(visitors[at].look(context.WithValue(ctx, tenantKey{}, tenant))), tenant+" app "+tenant)
-			}
-			return nil
+			return errors.Join(pool.exec(ctx, "SELECT abs(1)"), pool.exec(ctx, "SELECT 1"))
 		}))
+		for _, turn := range [][]string{{"SELECT 1"}, {choice, "SELECT 1"}} {
+			succeed(t, s.run("", func(ctx context.Context) error { return inTurn(ctx, pool, turn, turn, turn) }))
+		}
+		// Each reading begins with the catalog.
+		_, hasRead := s.pools[database].server.catalog()
+		equal(t, hasRead, false)
+	})
+}
+
+func TestTheArgumentsOfASettingTellTenantsApart(t *testing.T) {
+	s := newShop(t, withPgx(t))
+	for second, want := range map[string]string{"red": "", "blue": "OTHER_SETTINGS"} {
+		equal(t, ReasonOf(s.run("", func(ctx context.Context) (err error) {
+			tenant := new(string)
+			for _, *tenant = range []string{"red", second} {
+				err = cmp.Or(err, pgx.BeginFunc(ctx, s.Pgx("orders"), func(tx pgx.Tx) error {
+					must(tx.Prepare(ctx, "choose", "SELECT set_config($1, $2, $3)"))
+					must(tx.Exec(ctx, "choose", "shop.owner", tenant, true))
+					return pgxVisitor(tx).exec(ctx, "SELECT 1")
+				}))
+			}
+			return err
+		})), want)
 	}
 }
 
-func TestOnlyAHookThatSetsNothingDoesWithoutAFurtherConnection(t *testing.T) {
-	tracer := func(ctx context.Context, _ *pgx.Conn) error { _ = ctx.Value(tenantKey{}); return nil }
-	for want, hook := range map[string]func(context.Context, *pgx.Conn) error{"": tracer, "OTHER_SETTINGS": chooseByContext} {
-		shops, visitors := onlyOne(t, hook, true)
-		for at, s := range shops {
-			equal(t, ReasonOf(s.run("", func(ctx context.Context) error {
-				_, first := visitors[at].look(context.WithValue(ctx, tenantKey{}, "blue"))
-				_, second := visitors[at].look(context.WithValue(ctx, tenantKey{}, "green"))
-				return cmp.Or(first, second)
-			})), want)
+// lookWith runs a block that looks once with each tenant.
+func (s *shop) lookWith(tenants ...string) error {
+	_, ours := s.visitors()
+	return s.run("", func(ctx context.Context) error {
+		for _, tenant := range tenants {
+			if _, err := ours.look(context.WithValue(ctx, tenantKey{}, tenant)); err != nil {
+				return err
+			}
 		}
+		return s.insert(context.WithValue(ctx, tenantKey{}, tenants[0]), 1, both...)
+	})
+}
+
+func TestATracerPassesInAFullPool(t *testing.T) {
+	tracer := func(ctx context.Context, _ *pgx.Conn) error { _ = ctx.Value(tenantKey{}); return nil }
+	for _, pool := range []Pool{hookedPgx(t, 1, tracer), hookedSQL(t, 1, tracer).SameSettings(), hookedSQL(t, 2, tracer)} {
+		succeed(t, newShop(t, withOrders(pool)).lookWith("a", "b", "c"))
+	}
+	isKind(t, newShop(t, withOrders(hookedSQL(t, 1, tracer))).lookWith("a", "b"), ErrMisuse, cureForHooks)
+}
+
+func TestAHookCannotEndTheBranch(t *testing.T) {
+	for statement, want := range map[string]string{"BEGIN; COMMIT": "OTHER_SETTINGS", "ROLLBACK": "OTHER_SETTINGS", "SELECT 1 / 0": "OTHER_SETTINGS", "RESET ALL": ""} {
+		s := newShop(t, withOrders(hookedPgx(t, 1, func(ctx context.Context, conn *pgx.Conn) error {
+			if ctx.Value(tenantKey{}) == nil {
+				return nil
+			}
+			return careless(conn.Exec(ctx, statement))
+		})))
+		equal(t, ReasonOf(s.run("", func(ctx context.Context) error {
+			return careless(s.insert(ctx, 1, both...), s.insert(context.WithValue(ctx, tenantKey{}, "red"), 2, "orders"))
+		})), want)
+		equal(t, s.items(), map[bool]string{true: "[1 2] [1]", false: "[] []"}[want == ""])
+	}
+}
+
+func TestAHookDoesNotReplaceWhatATxHasSet(t *testing.T) {
+	s := newShop(t, withOrders(hookedPgx(t, 1, chooseByContext)))
+	withLateTable(t, s.direct["orders"])
+	_, pool := s.visitors()
+	for _, choice := range []string{"SET LOCAL app.tenant = 'blue'", "SELECT go_become('blue')"} {
+		s.refused(ErrMisuse, "OTHER_SETTINGS", func(ctx context.Context) error {
+			tx, end := pool.begin(ctx)
+			return careless(tx.exec(ctx, "SELECT 1"), tx.exec(ctx, choice), pool.exec(context.WithValue(ctx, spanKey{}, 1), "SELECT 1"), tx.exec(ctx, "SELECT 1"), end(true))
+		})
 	}
 }
 
@@ -255,37 +137,50 @@ func TestAKeyIsStoredInThePoolsDatabaseAndNotInTheTenants(t *testing.T) {
 	s.direct["stock"].SetMaxIdleConns(0)
 }
 
-func TestEachConnKeepsItsTenantInAndAfterABlock(t *testing.T) {
+func TestAPoolOfAnotherDatabaseIsRefusedAfterAUse(t *testing.T) {
+	wrong := openURL(t, strings.Replace(env(t, "STOCK_URL"), "/stock", "/information_schema", 1))
+	wrong.SetMaxOpenConns(1)
+	s := newShop(t, func(c *Config) { c.KeysIn, c.Databases["stock"] = "stock", MySQL(wrong) })
+	must(s.DB("stock").ExecContext(t.Context(), "USE other"))
+	isKind(t, s.run(fmt.Sprint(rand.Uint64()), func(context.Context) error { return nil }), ErrSetup, "WRONG_DATABASE")
+}
+
+func TestAConnKeepsItsTenantAfterABlockAndGivesItToNoOther(t *testing.T) {
 	s := newShop(t)
-	for database, c := range map[string]struct {
-		look    string
-		choices []string
-	}{
-		"orders": {lookInOrders, []string{choosing("red", false), choosing("blue", false)}},
-		"stock":  {"SELECT CONCAT_WS(' ', DATABASE(), @tenant)", []string{"USE other; SET @tenant = 'red'", "SET @tenant = 7"}},
+	for database, c := range map[string][3]string{
+		"orders": {lookInOrders, choosing("blue", false), "blue app blue"},
+		"stock":  {"SELECT CONCAT_WS(' ', DATABASE(), @tenant)", "SET @tenant = 'blue'", "stock blue"},
 	} {
-		program := func(db *sql.DB, block func(func(context.Context) error) error) (seen []string) {
-			first, second := must(db.Conn(t.Context())), must(db.Conn(t.Context()))
-			all := []visitor{sqlVisitor(first, c.look), sqlVisitor(second, c.look), sqlVisitor(db, c.look)}
-			look := func(ctx context.Context) error {
-				for _, one := range all {
-					seen = append(seen, must(one.look(ctx)))
+		db := s.DB(database)
+		for _, isShared := range []bool{true, false} {
+			conns := []*sql.Conn{must(db.Conn(t.Context())), must(db.Conn(t.Context()))}
+			first, second := sqlVisitor(conns[0], c[0]), sqlVisitor(conns[1], c[0])
+			err := s.run("", func(ctx context.Context) error {
+				if succeed(t, first.exec(ctx, c[1])); isShared {
+					succeed(t, second.exec(ctx, c[1]))
 				}
-				return nil
-			}
-			succeed(t, errors.Join(block(func(ctx context.Context) error {
-				for i, choice := range c.choices {
-					for query := range strings.SplitSeq(choice, "; ") {
-						succeed(t, all[i].exec(ctx, query))
-					}
-				}
-				return look(ctx)
-			}), block(look), look(t.Context()), first.Close(), second.Close()))
-			return seen
+				_, err := second.look(ctx)
+				return err
+			})
+			equal(t, ReasonOf(err), map[bool]string{false: "OTHER_SETTINGS"}[isShared])
+			equal(t, must(sqlVisitor(s.direct[database], c[0]).look(t.Context())) == c[2], false)
+			equal(t, must(first.look(t.Context())), c[2])
+			s.direct[database].SetMaxIdleConns(0)
+			succeed(t, errors.Join(conns[0].Close(), conns[1].Close()))
+			s.direct[database].SetMaxIdleConns(2)
 		}
-		want := program(openURL(t, env(t, strings.ToUpper(database)+"_URL")), func(work func(context.Context) error) error { return work(t.Context()) })
-		equal(t, program(s.DB(database), func(work func(context.Context) error) error { return s.run("", work) }), want)
-		s.direct[database].SetMaxIdleConns(0)
+	}
+}
+
+func TestAConnChangesNoSettingOfTheHandlesWork(t *testing.T) {
+	s := newShop(t)
+	withLateTable(t, s.direct["orders"])
+	for _, choice := range []string{"SET app.tenant = 'red'", "SELECT go_become('red')"} {
+		conn := must(s.DB("orders").Conn(t.Context()))
+		s.refused(ErrMisuse, "OTHER_SETTINGS", func(ctx context.Context) error {
+			return errors.Join(s.exec(ctx, "orders", "INSERT INTO go_late DEFAULT VALUES"), sqlVisitor(conn, "").exec(ctx, choice))
+		})
+		succeed(t, conn.Close())
 	}
 }
 
@@ -313,14 +208,14 @@ func TestTheErrorGivesATenantsRoleItsGrants(t *testing.T) {
 func TestADeferredTriggerSeesTheTenantOfItsWrite(t *testing.T) {
 	s := newShop(t, withPgx(t))
 	succeed(t, s.run("", func(ctx context.Context) error {
-		return errors.Join(pgx.BeginFunc(ctx, s.Pgx("orders"), func(tx pgx.Tx) error {
+		return pgx.BeginFunc(ctx, s.Pgx("orders"), func(tx pgx.Tx) error {
 			on := pgxVisitor(tx)
 			return errors.Join(on.exec(ctx, "SET LOCAL app.tenant = 7; SET LOCAL plpgsql.check_asserts = off"), on.exec(ctx, `CREATE TEMP TABLE late ();
 CREATE FUNCTION pg_temp.note() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN INSERT INTO go_item VALUES (current_setting('app.tenant')::int); RETURN NULL; END $$;
 CREATE CONSTRAINT TRIGGER note AFTER INSERT ON late INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION pg_temp.note();
 INSERT INTO late DEFAULT VALUES`))
-		}), s.exec(ctx, "orders", "SELECT 1 / (current_setting('app.tenant') = '')::int"))
+		})
 	}))
 	equal(t, s.items(), "[7] []")
 }

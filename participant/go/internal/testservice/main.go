@@ -23,8 +23,6 @@ import (
 
 const maxIdleConnections = 16
 
-var connectionSettings = map[string]covenant.Settings{"separate": covenant.SettingsSeparate, "shared": covenant.SettingsShared}
-
 type request struct {
 	Key           string `json:"key"`
 	TimeoutMs     *int64 `json:"timeout_ms"`
@@ -57,10 +55,9 @@ func serve() error {
 	orders.SetMaxIdleConns(maxIdleConnections)
 	stock.SetMaxIdleConns(maxIdleConnections)
 	cov, err := covenant.New(covenant.Config{
-		Coordinator:        os.Getenv("COVENANT_ENDPOINT"),
-		Databases:          map[string]covenant.Pool{"orders": covenant.Postgres(orders), "stock": pool(stock)},
-		KeysIn:             "orders",
-		ConnectionSettings: connectionSettings[os.Getenv("CONNECTION_SETTINGS")],
+		Coordinator: os.Getenv("COVENANT_ENDPOINT"),
+		Databases:   map[string]covenant.Pool{"orders": covenant.Postgres(orders), "stock": pool(stock)},
+		KeysIn:      "orders",
 	})
 	if err != nil {
 		return err
