@@ -229,5 +229,5 @@ func (s *sharing) runHooks(ctx, taken context.Context) *Error {
 	}
 	// A hook's RESET ALL removes the open flag and the limits.
 	s.isBroken, p.openFlag, p.told = false, "", toldNothing
-	return s.branch.announce(ctx)
+	return s.announce(ctx)
 }

@@ -29,6 +29,8 @@ type change struct {
 	earlier, covered             *change
 	time                         int
 	isLocal, hasEnded, isDropped bool
+	// isUnnoted says that it is a call which no reading has preceded.
+	isUnnoted bool
 }
 
 // isOpaque reports whether it may have changed any setting.

@@ -217,3 +217,36 @@ func readMySQL(ctx context.Context, conn *sql.Conn, variables []string) (rows []
 	}
 	return rows, err
 }
+
+func otherSettings(database, why, cure string) *Error {
+	return newError(ErrMisuse, "OTHER_SETTINGS", "a transaction has one session in %s, where %s; %s", database, why, cure)
+}
+
+func (s *sharing) refusal(format string, args ...any) *Error {
+	return otherSettings(s.name, fmt.Sprintf(format, args...), cureForTenants)
+}
+
+// unread is the error for a question about the settings that has failed, or nil.
+func (s *sharing) unread(ctx context.Context, cause error) *Error {
+	if cause == nil {
+		return nil
+	} else if s.isBroken = true; ctx.Err() != nil {
+		return swallowed(s.name, cause)
+	} else if !s.session.isServerError(cause) {
+		return unreachable(s.name, cause)
+	}
+	return s.refusal("the settings cannot be read (%v)", cause).from(cause)
+}
+
+// canAsk reports whether the settings can be read now. That is not so in SQLite, or in a failed transaction of PostgreSQL.
+func (s *sharing) canAsk() bool {
+	_, isMySQL := s.session.(*mysqlSession)
+	_, isPostgres := s.session.(*postgresSession)
+	return isMySQL || isPostgres && s.session.failure() == nil
+}
+
+func (s *sharing) read(ctx context.Context) (now settings, _ *Error) {
+	var err error
+	now, s.chosen, err = s.pool.readSettings(ctx, s.lease)
+	return now, s.unread(ctx, err)
+}

@@ -64,39 +64,6 @@ func newSharing(b *branch, taken context.Context) sharing {
 	}
 }
 
-func otherSettings(database, why, cure string) *Error {
-	return newError(ErrMisuse, "OTHER_SETTINGS", "a transaction has one session in %s, where %s; %s", database, why, cure)
-}
-
-func (s *sharing) refusal(format string, args ...any) *Error {
-	return otherSettings(s.name, fmt.Sprintf(format, args...), cureForTenants)
-}
-
-// unread is the error for a question about the settings that has failed, or nil.
-func (s *sharing) unread(ctx context.Context, cause error) *Error {
-	if cause == nil {
-		return nil
-	} else if s.isBroken = true; ctx.Err() != nil {
-		return swallowed(s.name, cause)
-	} else if !s.session.isServerError(cause) {
-		return unreachable(s.name, cause)
-	}
-	return s.refusal("the settings cannot be read (%v)", cause).from(cause)
-}
-
-// canAsk reports whether the settings can be read now. That is not so in SQLite, or in a failed transaction of PostgreSQL.
-func (s *sharing) canAsk() bool {
-	_, isMySQL := s.session.(*mysqlSession)
-	_, isPostgres := s.session.(*postgresSession)
-	return isMySQL || isPostgres && s.session.failure() == nil
-}
-
-func (s *sharing) read(ctx context.Context) (now settings, _ *Error) {
-	var err error
-	now, s.chosen, err = s.pool.readSettings(ctx, s.lease)
-	return now, s.unread(ctx, err)
-}
-
 func (s *sharing) tick() int {
 	s.clock++
 	return s.clock
@@ -153,8 +120,9 @@ func (s *sharing) before(ctx context.Context, o origin, taken context.Context, f
 	err := s.work(ctx, own)
 	if found.function != "" && !s.hasHandedOver {
 		// The catalog is not read for a single connection, so the call counts both as work and as a setting.
-		s.putInForce(own.record(found, s.tick()))
-		s.lastCall = found.function
+		made := own.record(found, s.tick())
+		s.putInForce(made)
+		s.lastCall, made[0].isUnnoted = found.function, true
 	}
 	return err
 }
@@ -451,7 +419,7 @@ func (s *sharing) takeBack(time int, own *seat) {
 		}
 		setters, isFresh := s.pool.server.catalog()
 		if c != last && (last.seat == s.hooks || s.inForce.key(name) != last.key) && (!isCall(name) || !isFresh || len(setters) > 0 || s.isSetter(name)) {
-			s.isUnread, s.hasUnreadEnd = false, false
+			s.isUnread, s.hasUnreadEnd = false, s.hasUnreadEnd && last.isUnnoted
 			clear(s.checked)
 		}
 	}

@@ -7,9 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/url"
 	"strings"
 	"testing"
 
+	"github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
 )
 
@@ -182,6 +184,38 @@ func TestAConnChangesNoSettingOfTheHandlesWork(t *testing.T) {
 		})
 		succeed(t, conn.Close())
 	}
+}
+
+func TestAnAbortedCallHidesNoEarlierTrigger(t *testing.T) {
+	s := newShop(t)
+	withLateTable(t, s.direct["orders"])
+	_, pool := s.visitors()
+	s.refused(ErrMisuse, "deferred triggers", func(ctx context.Context) error {
+		succeed(t, pool.exec(ctx, "INSERT INTO go_late DEFAULT VALUES"))
+		equal(t, Nested(ctx, "", func(ctx context.Context) error { return cmp.Or(pool.exec(ctx, "SELECT abs(1)"), errOwn) }), errOwn)
+		return inTurn(ctx, pool, []string{"SET LOCAL app.tenant = 'red'"})
+	})
+}
+
+func TestAHookMaySelectATenantsDatabase(t *testing.T) {
+	address := must(url.Parse(env(t, "STOCK_URL")))
+	config := mysql.NewConfig()
+	config.User, config.Addr, config.DBName = address.User.Username(), address.Host, "stock"
+	config.Passwd, _ = address.User.Password()
+	succeed(t, config.Apply(mysql.BeforeConnect(func(ctx context.Context, c *mysql.Config) error {
+		tenant, _ := ctx.Value(tenantKey{}).(string)
+		c.DBName = cmp.Or(tenant, c.DBName)
+		return nil
+	})))
+	db := sql.OpenDB(must(mysql.NewConnector(config)))
+	db.SetMaxIdleConns(0)
+	t.Cleanup(func() { succeed(t, db.Close()) })
+	s := newShop(t, func(c *Config) { c.Databases["stock"] = MySQL(db) })
+	succeed(t, s.run("", func(ctx context.Context) error {
+		ctx = context.WithValue(ctx, tenantKey{}, "other")
+		return errors.Join(s.insert(ctx, 1, "orders"), s.exec(ctx, "stock", "INSERT INTO stock.go_item SELECT 1, 0 FROM DUAL WHERE DATABASE() = 'other'"))
+	}))
+	equal(t, s.items(), "[1] [1]")
 }
 
 func TestWhatTheHandleSetsHoldsForTheBlock(t *testing.T) {

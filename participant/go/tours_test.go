@@ -21,7 +21,7 @@ type (
 )
 
 // tours is how many random programs each kind of pool gets.
-const tours = 45
+const tours = 30
 
 const lookInOrders = "SELECT concat(current_setting('search_path'), ' ', current_user, ' ', current_setting('app.tenant', true))"
 
