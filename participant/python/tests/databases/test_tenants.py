@@ -107,12 +107,12 @@ def test_tasks_share_one_tenant(notes, driver, hook):
     ("database", "first", "second", "said"),
     [
         ("orders", "SET LOCAL app.tenant = 'red'", "SET LOCAL app.tenant = 'blue'", "app.tenant is 'blue', .* had 'red'"),
-        ("orders", "SET LOCAL search_path = red", "SELECT 1", "search_path is 'red', but its connection has the default"),
+        ("orders", "SET LOCAL search_path = red", "SELECT 1", "search_path is 'red' .* has the pool's default"),
         ("orders", "SELECT 1", "SET ROLE pg_read_all_stats", "role is 'pg_read_all_stats', .* had the default"),
         ("orders", "SELECT tenants.become('red')", "SELECT 1", "shop.owner is 'red'"),
         ("orders", "SELECT ok FROM tenants.become('red') ok", "SELECT tenants.become('blue')", "shop.owner is 'red'"),
         ("stock", "SET @tenant = 'red'", "SELECT @tenant := 'blue'", "@tenant is 'red'"),
-        ("stock", "USE other", "SELECT 1", "database is 'other', but its connection has 'stock'"),
+        ("stock", "USE other", "SELECT 1", "database is 'other' .* has the pool's default"),
     ],
 )
 def test_the_error_names_the_setting_both_values_and_the_cure(notes, database, first, second, said):

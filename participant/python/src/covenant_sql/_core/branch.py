@@ -194,7 +194,7 @@ class Branch(BranchErrors):
 
     def undone(self, time: int, is_expected: bool = True) -> None:
         """Learns of a rollback that is no statement of the application, to a savepoint with that `tick`."""
-        if self.lease and self.lease.seats:
+        if self.lease and self.lease.seats and isinstance(self.driver, PostgresDriver):
             self.lease.seats.undo(time, lambda change: is_expected and not change.is_set_up)
 
     def _wanted(self) -> Announcement:

@@ -11,7 +11,7 @@ from typing import Any
 
 from .._drivers import Answer, as_text
 from ..errors import Misuse
-from .scanning import NOT_COMPARED, VARIABLE, Scan, scan, user_variables
+from .scanning import NOT_COMPARED, USER_VARIABLE, VARIABLE, Scan, scan
 
 Settings = dict[str, str | None]
 """Values by name. None, or no entry, stands for the default. A reading has an entry for each variable that was known."""
@@ -114,8 +114,8 @@ class Server:
     def scan(self, text: str, values: Any = None) -> Scan:
         """Reads a statement, and notes the variables that it names, because PostgreSQL does not list them."""
         found = scan(text, values, self.is_mysql) if self.has_settings else Scan()
-        if found.sets or found.variables:
-            self._add([*found.variables, *(name for name, _ in found.sets if is_variable(name))])
+        if found.variables:
+            self._add(found.variables)
         return found
 
     def _add(self, names: Iterable[str]) -> None:
@@ -149,7 +149,7 @@ class Server:
             return
         if self.is_mysql:
             rows = [(as_text(name).lower(), as_text(body or "")) for name, body in (await run(_MYSQL_CATALOG)).rows]
-            self._add(name for _, body in rows for name in user_variables(body))
+            self._add(name for _, body in rows for name in USER_VARIABLE.findall(body))
             self._setters = {name: True for name, body in rows if name and _MYSQL_SETS.search(body)}
         else:
             hidden = as_text((await run(_WITHOUT_HIDDEN)).rows[0][0])

@@ -51,11 +51,6 @@ def controls_transaction(text: str) -> bool:
     return any(first.lower() in ("savepoint", "release", "rollback", "set", "begin", "start") for first in firsts)
 
 
-def statements_in(text: str) -> Iterator[list[str]]:
-    """The tokens of each statement in a text for PostgreSQL, in upper case and without comments."""
-    return _statements(text, _TOKEN)
-
-
 def first_word(text: str) -> str:
     """The first token of a text for PostgreSQL that is no comment and no opening parenthesis, in upper case."""
     at = 0

@@ -193,11 +193,7 @@ def _compared(thread_tx: ThreadTransaction, wrapper: Any, sent: _Sent, is_alone:
     with branch.used(branch.state.root):
         if not wrapper.is_making_cursor:
             wrapper.tenant_notes.before(branch, sent.found)
-        for change in seat.lacking(sharing.in_force) if branch.can_ask() else ():
-            # The rollback of another alias has undone it.
-            branch.lease.repeat(change)
-            sharing.repeated(change)
-        block(sharing.before(seat, sent.text, sent.values, None))
+        block(sharing.before(seat, sent.text, sent.values))
     try:
         return send()
     except DjangoError:

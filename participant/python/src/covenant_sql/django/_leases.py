@@ -57,7 +57,7 @@ class AliasLease(Lease):
             wrapper.close_if_health_check_failed()
         wrapper.ensure_connection()
         super().__init__(wrapper.connection)
-        self.seat = Seat(wrapper.covenant_server)
+        self.seat = Seat(wrapper.covenant_server, self._repeat)
         self.wrapper, self.is_enclosed, self._before = wrapper, wrapper.is_in_test_case(), wrapper.branch
         # A `Covenant`'s own block is refused under table locks.
         if (
@@ -80,10 +80,9 @@ class AliasLease(Lease):
         self.seat.end(keep=False)
         if not self.seat.server.is_mysql and self.wrapper.connection is self.raw:
             for change in self.seat.lacking({}):
-                self.repeat(change)
+                block(self._repeat(change))
 
-    def repeat(self, change: Change) -> None:
-        """Sends the statement of a change again."""
+    async def _repeat(self, change: Change) -> None:
         with self.wrapper.aside(), self.wrapper.wrap_database_errors, self.raw.cursor() as cursor:
             cursor.execute(change.text, change.values)
 

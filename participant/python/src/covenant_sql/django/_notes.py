@@ -5,10 +5,10 @@ from __future__ import annotations
 from covenant_client.waiting import block
 
 from .._core.branch import Branch
-from .._core.scanning import ANY, Scan, Work
+from .._core.scanning import Scan
 from .._core.settings import Server, Settings, is_variable
 
-_ABOUT_TENANTS = ("search_path", "role", "timezone", "time_zone", "database", ANY)
+_ABOUT_TENANTS = ("search_path", "role", "timezone", "time_zone", "database", "all")
 
 
 def about_tenants(settings: Settings) -> Settings:
@@ -29,7 +29,7 @@ class Notes:
 
     def add(self, found: Scan) -> None:
         """Comes before each statement."""
-        kinds = {"local" if is_local else "lasting" for name, is_local in found.sets if about_tenants({name: None})}
+        kinds = {"local" if is_local else "lasting" for name, is_local in found.sets.items() if about_tenants({name: None})}
         if found.function:
             kinds = {"lasting" if self._server.is_mysql else "call"}
         self.kinds |= kinds
@@ -39,7 +39,7 @@ class Notes:
         """Reads the settings before the work that follows a change, which takes the snapshot anyway."""
         if self.unread == {"call"} and not self._server.may_have_setters():
             self.unread.clear()
-        if self.unread and found.work is not Work.NONE and not (found.sets or self._server.is_mysql) and branch.can_ask():
+        if self.unread and found.works and not (found.sets or self._server.is_mysql) and branch.can_ask():
             self.known = about_tenants(block(branch.read_settings(self._server)))
             self.unread = {"call"} if found.function else set()
 

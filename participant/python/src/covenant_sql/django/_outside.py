@@ -192,7 +192,7 @@ class StandIn:
     @contextmanager
     def _with_local_settings(self, sql: object, found: Scan) -> Iterator[None]:
         wrapper, text = self._wrapper, sql if isinstance(sql, str) else ""
-        self._local = {name: value for name, value in self._local.items() if (name, False) not in found.sets}
+        self._local = {name: value for name, value in self._local.items() if found.sets.get(name, True)}
         if not self._local or _BEFORE_SNAPSHOT.match(text) or _status(wrapper) not in (Status.IDLE, Status.IN_TRANSACTION):
             yield
             return

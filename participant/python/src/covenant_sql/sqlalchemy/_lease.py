@@ -44,6 +44,8 @@ class PoolLease(Lease):
         self._turn: Any = asyncio.Lock() if self.driver.is_async else threading.RLock()
         vars(self.driver)["adapter"] = pooled.dbapi_connection
         self._savepoints = 0
+        self.exposed: set[object] = set()
+        """The seats that have got the driver's connection, whose statements nobody sees."""
 
     def name_savepoint(self) -> str:
         """A name that no other session of the branch has. Later branches repeat it, which spares pg_stat_statements."""
@@ -58,7 +60,7 @@ class PoolLease(Lease):
 
     async def before(self, query: object, values: object) -> None:
         if self.seats:
-            await self.seats.before(self.seats.handle, self.driver.text_of(query), values, None)
+            await self.seats.before(self.seats.handle, self.driver.text_of(query), values)
 
     @contextmanager
     def in_turn(self) -> Iterator[None]:

@@ -20,12 +20,15 @@ def _applications(functions: Iterable[Any]) -> list[Any]:
 def has_hooks(engine: Engine) -> bool:
     """Whether the application's code runs at each checkout, and so may choose a tenant there."""
     is_each_new = isinstance(pool := engine.pool, NullPool)
-    return bool(_applications(pool.dispatch.checkout) or (is_each_new and has_connect_hooks(engine)))
+    return bool(
+        _applications(pool.dispatch.checkout)
+        or (is_each_new and (has_makers(engine) or _applications(pool.dispatch.connect)))
+    )
 
 
-def has_connect_hooks(engine: Engine) -> bool:
-    """Whether it runs for each new connection, so that the pool's connections may differ."""
-    return bool(_applications([*engine.pool.dispatch.connect, *engine.dialect.dispatch.do_connect, engine.pool._creator]))
+def has_makers(engine: Engine) -> bool:
+    """Whether it makes the connections, so that they may lead to different databases."""
+    return bool(_applications([*engine.dialect.dispatch.do_connect, engine.pool._creator]))
 
 
 def has_room(engine: Engine) -> bool:

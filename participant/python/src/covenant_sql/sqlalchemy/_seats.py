@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, TypeVar
 
 from sqlalchemy.engine import Engine
 from sqlalchemy.pool import NullPool
 from sqlalchemy.util import greenlet_spawn
 
 from .._core.branch import Branch
-from .._core.scanning import Scan, Work
+from .._core.scanning import Scan
 from .._core.settings import Settings, difference, local_assignment
 from .._core.sharing import Change, Seat, Sharing
 from .._core.sources import Lease
@@ -20,10 +20,11 @@ from .._core.state import COMMITTED
 from .._drivers import PostgresDriver, Status
 from ._engines import GIVEN, scope_in, wait
 from ._lease import PoolLease
-from ._pool_hooks import Hooks, has_connect_hooks, has_hooks, has_room
+from ._pool_hooks import Hooks, has_hooks, has_makers, has_room
 
 BEGINNING: ContextVar[bool] = ContextVar("covenant_beginning", default=False)
 """SQLAlchemy is running the listeners for the begin of a session's transaction."""
+T = TypeVar("T")
 
 
 class Seating:
@@ -31,7 +32,7 @@ class Seating:
 
     def __init__(self, engine: Engine) -> None:
         self._engine, self._server = engine, GIVEN[engine.dialect].server
-        self.seat = Seat(self._server)
+        self.seat = Seat(self._server, self._repeat)
         self.is_beginning_again = False
         """The listeners for a begin are running in a transaction that goes on."""
         self._branch: Branch | None = None
@@ -39,10 +40,8 @@ class Seating:
         self._is_handle = self._has_run_hooks = self._was_exposed = False
         self._carried: Settings | None = None
         """The settings of a transaction that the library has ended, although the application takes it to go on."""
-        self._origin: Any = None
-        """The connection that it would work on without Covenant, if its seat `has_origin`."""
         self._spare: Any = None
-        """That connection, if a pool without a limit has made it only to show what its listeners set."""
+        """A connection that a pool without a limit has made only to show what its listeners set."""
         self._hooks: list[Hooks] = []
         """Those that have run on its own connection for others, and whose checkin is due with its own."""
         self._on_own: dict[str, Change] = {}
@@ -63,8 +62,8 @@ class Seating:
         """The application may send statements that nobody sees."""
         if not self._sharing:
             self._was_exposed = True
-        elif not self._is_handle:
-            self._sharing.expose(self.seat)
+        elif self._branch and isinstance(self._branch.lease, PoolLease) and not self._is_handle:
+            self._branch.lease.exposed.add(self.seat)
 
     def _read(self, pooled: Any) -> Settings:
         driver = Lease(pooled.driver_connection).driver
@@ -90,33 +89,29 @@ class Seating:
         carried, self._carried = self._carried, None
         if carried is None or own is None:
             return
-        lost, wanted = difference(self._read(own), carried), self.seat.wanted()
+        lost, seat = difference(self._read(own), carried), self.seat
         self._on_own = {name: one for name, one in self._on_own.items() if one.is_lasting()}
-        for one in wanted.values():
-            one.is_dropped = not (one.is_lasting() or one.is_constant)
-        for name in sorted(lost.keys() - self.seat.wanted().keys(), key=lambda name: name == "role"):
-            self.seat.record(Scan(Work.NONE, ((name, True),), True), local_assignment(name, lost[name]), None)
+        again = {one.name for one in seat.lacking({})}
+        seat.changes = {name: made for name, made in seat.changes.items() if name in again or name in self._on_own}
+        for name in sorted(lost.keys() - again, key=lambda name: name == "role"):
+            seat.record(Scan({name: True}, works=False), local_assignment(name, lost[name]), None)
 
     def sharing_for(self, branch: Branch) -> Sharing | None:
         """For a branch that has been opened on its connection."""
-        if not self._server.has_settings:
-            return None
-        sharing = Sharing(branch, self.seat, {name: one for name, one in self._on_own.items() if one.is_lasting()})
-        if self._was_exposed:
-            sharing.expose(self.seat)
-        return sharing
+        assert isinstance(branch.lease, PoolLease)
+        branch.lease.exposed.update([self.seat] * self._was_exposed)
+        lasting = {name: one for name, one in self._on_own.items() if one.is_lasting() or not one.has_ended}
+        return Sharing(branch, self.seat, lasting) if self._server.has_settings else None
 
     def join(self, branch: Branch, own: Any, is_first: bool, is_alone: bool) -> None:
         """`is_first` says that it has opened the branch, and `is_alone` that the transaction is its session's own."""
-        self._branch, self._sharing, self._is_handle = branch, _sharing_of(branch), False
+        self._branch, self._sharing, self._is_handle, self.seat.is_first = branch, _sharing_of(branch), False, is_first
         if not self._sharing:
             return
         self._sharing.is_alone = is_alone
-        if is_first:
-            return
-        if own is not None and (self._was_exposed or self.is_hooked() or has_connect_hooks(self._engine)):
-            self.seat.has_origin, self._origin = True, own
-        elif own is None and not self._has_run_hooks:
+        if own is not None and not is_first and (self._was_exposed or self.is_hooked() or has_makers(self._engine)):
+            self.seat.origin = lambda: self._in_greenlet(self._read, own)
+        elif own is None and not (is_first or self._has_run_hooks):
             self.check_out(branch)
 
     def join_as_handle(self, branch: Branch) -> None:
@@ -133,22 +128,24 @@ class Seating:
         self._has_run_hooks = True
         if isinstance(self._engine.pool, NullPool):
             self._close_spare()
-            self.seat, self._origin = Seat(self._server), self._engine.pool.connect()
-            self.seat.has_origin, self._spare = True, self._origin
+            self.seat, self._spare = Seat(self._server), self._engine.pool.connect()
+            self.seat.origin = lambda: self._in_greenlet(self._read, self._spare)
             return
 
         @contextmanager
         def sending(statement: Any, values: Any) -> Iterator[None]:
             # A ping needs no tenant.
             if (found := self._server.scan(text := branch.driver.text_of(statement), values)).sets or found.function:
-                wait(branch.is_async, lambda _: sharing.before(self.seat, text, values, None, is_set_up=True))
-            _before(branch, statement, values)
+                for change in wait(branch.is_async, lambda _: sharing.before(self.seat, text, values, is_set_up=True)):
+                    change.is_hooked = True
+            wait(branch.is_async, lambda _: branch.before(statement, values))
             yield
             branch.after()
 
         with lease.in_turn(), branch.used(scope_in(branch.state)):
             if branch.can_ask():
-                wait(branch.is_async, lambda _: sharing.count_as_work())
+                wait(branch.is_async, lambda _: sharing.keep_first())
+                self.seat.is_first = False
                 lease.hooks = lease.hooks or Hooks(self._engine, lease.pooled)
                 lease.hooks.check_out(sending, lambda keep: sharing.end(self.seat, keep))
 
@@ -159,27 +156,28 @@ class Seating:
             return
         assert isinstance(branch.lease, PoolLease)
         seat, text = sharing.handle if self._is_handle else self.seat, branch.driver.text_of(statement)
-        if sharing.current in (None, seat) and not (sharing.has_handed_over or self._is_handle) and branch.can_ask():
-            # It has the session to itself, so it gets what the library has ended or undone.
-            if any(name not in sharing.in_force and one.is_opaque() for name, one in seat.wanted().items()):
-                wait(branch.is_async, lambda _: branch.read_catalog(self._server))
-            for change in seat.lacking(sharing.in_force):
-                _before(branch, change.text, change.values)
-                _repeat(change, branch.lease.pooled)
-                sharing.repeated(change)
-        wait(branch.is_async, lambda _: sharing.before(seat, text, values, self._ask, BEGINNING.get()))
+        if branch.lease.exposed - {seat} and not (seat.origin or self._is_handle or self.is_hooked()):
+            seat.origin = lambda: self._usual(branch)
+        wait(branch.is_async, lambda _: sharing.before(seat, text, values, BEGINNING.get()))
 
-    def _ask_now(self) -> Settings | None:
-        if self.seat.has_origin:
-            return self._read(self._origin)
-        # The listeners might choose another tenant by now, and blocks like this one may hold all of a full pool.
-        if self.is_hooked() or not has_room(self._engine):
-            return None
+    async def _in_greenlet(self, function: Callable[..., T], *arguments: Any) -> T:
+        return await greenlet_spawn(function, *arguments) if self._engine.dialect.is_async else function(*arguments)
+
+    async def _repeat(self, change: Change) -> None:
+        assert self._branch and isinstance(self._branch.lease, PoolLease)
+        await self._branch.before(change.text, change.values)
+        await self._in_greenlet(_repeat, change, self._branch.lease.pooled)
+
+    async def _usual(self, branch: Branch) -> Settings:
+        """What the pool's connections have. A further one is asked only if the branch's has more than the defaults."""
+        now = await branch.read_settings(self._server)
+        if (chosen := self._server.chosen(now)).keys() - self.seat.wanted() and has_room(self._engine):
+            return await self._in_greenlet(self._read_another)
+        return {name: value for name, value in now.items() if name not in chosen}
+
+    def _read_another(self) -> Settings:
         with closing(self._engine.pool.connect()) as pooled:
             return self._read(pooled)
-
-    async def _ask(self) -> Settings | None:
-        return await greenlet_spawn(self._ask_now) if self._engine.dialect.is_async else self._ask_now()
 
     def _close_spare(self) -> None:
         spare, self._spare = self._spare, None
@@ -230,7 +228,7 @@ class Seating:
             self._on_own = sharing.in_force if branch.state.outcome == COMMITTED or self._server.is_mysql else self._on_own
         if self._carried is not None:
             return
-        self.seat.has_origin, self._origin, self._has_run_hooks = False, None, False
+        self.seat.origin, self._has_run_hooks = None, False
         self._close_spare()
         self.seat.end(keep=branch.state.outcome == COMMITTED)
         if own is not None and not self.seat.is_closed and (lacking := self.seat.lacking(self._on_own)):
@@ -238,10 +236,6 @@ class Seating:
                 _repeat(change, own)
             own.commit()
         self._on_own = self.seat.wanted() if own is not None else {}
-
-
-def _before(branch: Branch, statement: object, values: object) -> None:
-    wait(branch.is_async, lambda _: branch.before(statement, values))
 
 
 def _repeat(change: Change, pooled: Any) -> None:
