@@ -16,16 +16,14 @@ import (
 
 const (
 	maxHookKeys = 64
-	// maxCheckouts is how many contexts a branch remembers the settings for.
-	maxCheckouts = 16
+	// hooked is the name of a change that the hooks of pgx have made to any settings.
+	hooked = "the pool's hooks"
 
 	// pgGuard makes a COMMIT fail and roll back, because that must first compute the cursor's row.
 	pgGuard = "DECLARE covenant_hook CURSOR WITH HOLD FOR SELECT 1 / (random() * 0)::int"
 
 	cureForHooks = "give the pool room for a further connection, or declare Pool.SameSettings if its hooks choose no other tenant"
 )
-
-var errNoRoom = errors.New("the pool is full")
 
 // hookKeys are the context keys whose values a pool has asked for while it handed out a connection.
 type hookKeys struct {
@@ -108,14 +106,10 @@ func (p Pool) withHooks() Pool {
 	return p
 }
 
-// withAnother uses a further connection that the hooks have set up for a context, if the pool has room for one.
+// withAnother uses a further connection of database/sql that the hooks have set up for a context, if the pool has room for one.
 func (p Pool) withAnother(ctx, taken context.Context, use func(context.Context, lease) error) error {
-	if p.pgx != nil && p.pgx.Stat().AcquiredConns() >= p.pgx.Stat().MaxConns() {
-		return errNoRoom
-	} else if p.sql != nil {
-		if now := p.sql.Stats(); now.MaxOpenConnections > 0 && now.InUse >= now.MaxOpenConnections {
-			return errNoRoom
-		}
+	if now := p.sql.Stats(); now.MaxOpenConnections > 0 && now.InUse >= now.MaxOpenConnections {
+		return errors.New("the pool is full")
 	}
 	// Blocks that wait here may hold all of the pool's connections, so the wait is bounded.
 	ctx, cancel := context.WithTimeout(ctx, DefaultLockTimeout)
@@ -129,32 +123,24 @@ func (p Pool) withAnother(ctx, taken context.Context, use func(context.Context, 
 	return err
 }
 
-// A checkout has the settings that the pool gives a connection for one context.
-type checkout struct {
-	taken    context.Context
-	settings settings
-}
-
-// ask returns the settings that a seat's own connection would begin with.
-func (s *sharing) ask(ctx context.Context, own *seat) (found settings, _ error) {
-	for _, known := range s.checkouts {
-		if s.pool.areAlike(known.taken, own.taken) {
-			return known.settings, nil
-		}
-	}
-	err := s.pool.withAnother(ctx, own.taken, func(ctx context.Context, l lease) (err error) {
-		found, _, err = s.pool.readSettings(ctx, l)
-		return err
-	})
-	if err == nil {
-		s.checkouts = append(s.checkouts[max(0, len(s.checkouts)+1-maxCheckouts):], checkout{own.taken, found})
-	}
-	return found, err
-}
-
 // hasOrigin reports whether hooks that cannot run inside a transaction may give a seat other settings than the session has got.
 func (s *sharing) hasOrigin(own *seat) bool {
 	return s.pool.sql != nil && !s.pool.areAlike(s.taken, own.taken)
+}
+
+// compareWithOrigin compares the session with the settings that a seat's own connection would begin with.
+func (s *sharing) compareWithOrigin(ctx context.Context, own *seat, isExcused func(string) bool) *Error {
+	var origin settings
+	err := s.pool.withAnother(ctx, own.taken, func(ctx context.Context, l lease) (err error) {
+		origin, err = s.pool.readSettings(ctx, l)
+		return err
+	})
+	if ctx.Err() != nil {
+		return swallowed(s.name, ctx.Err())
+	} else if err != nil {
+		return otherSettings(s.name, fmt.Sprintf("the pool's hooks may give another context other settings, and cannot be asked (%v)", err), cureForHooks)
+	}
+	return s.compare(ctx, origin, "this connection has", isExcused)
 }
 
 // checkOut runs the hooks of pgx for a newcomer with another context. isUsed says that a seat has had the session's context.
@@ -163,40 +149,25 @@ func (s *sharing) checkOut(ctx context.Context, own *seat, isUsed bool) *Error {
 		return nil
 	}
 	before, err := s.read(ctx)
-	if err == nil {
-		err = s.runHooks(ctx, own.taken)
-	}
 	if err != nil {
+		return err
+	} else if err := s.runHooks(ctx, own.taken); err != nil {
 		return err
 	}
 	s.taken = own.taken
 	after, err := s.read(ctx)
-	if err != nil {
-		return err
-	}
-	names := before.difference(after)
-	if len(names) == 0 && s.isHookUndone {
-		return s.refusal("a rollback has undone what the pool's hooks had set, and they have not set it again")
-	} else if len(names) == 0 {
-		return nil
-	}
-	if isUsed && s.worker == 0 {
-		s.worker, s.isUnread = s.tick(), true
-	}
-	s.keep(before)
-	s.isContested = s.worker != 0
-	var changes []*change
-	// An empty key is what a seat wants that has set nothing. No seat can be sure any more of what its calls have set.
-	for name, old := range s.inForce {
-		if old.isOpaque() {
-			changes = append(changes, &change{name: name, seat: s.hooks, key: fmt.Sprint(s.tick()), time: s.tick()})
+	if err == nil && len(before.difference(after)) > 0 {
+		// The first seat counts as having worked, because nobody has seen what its own hooks have set.
+		if isUsed && s.worker == 0 {
+			s.worker, s.isUnread = s.tick(), true
 		}
+		s.keep(before)
+		s.isContested = s.worker != 0
+		s.putInForce(&change{name: hooked, seat: new(seat), time: s.tick()})
+	} else if err == nil && s.isHookUndone {
+		return s.refusal("a rollback has undone what the pool's hooks had set, and they have not set it again")
 	}
-	for _, name := range names {
-		changes = append(changes, &change{name: name, seat: s.hooks, time: s.tick()})
-	}
-	s.putInForce(changes)
-	return nil
+	return err
 }
 
 // runHooks passes the branch's connection through the hooks, as a pool with one connection would.

@@ -5,7 +5,7 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"fmt"
-	"iter"
+	"maps"
 	"regexp"
 	"slices"
 	"strconv"
@@ -21,209 +21,154 @@ const (
 	// notCompared are set by the transaction itself, or by the driver.
 	notCompared = "lock_timeout|statement_timeout|idle_in_transaction_session_timeout|application_name|client_encoding"
 	// anySetting stands for settings whose names are not known.
-	anySetting = "*"
+	anySetting = "all"
 )
 
 var (
-	settingAliases   = map[string]string{"schema": "search_path", "time": "timezone", "authorization": "role", "all": anySetting}
+	settingAliases   = map[string]string{"schema": "search_path", "time": "timezone", "authorization": "role"}
 	noSettingForm    = regexp.MustCompile(`^(?:transaction\w*|constraints|characteristics|session|names|xml|seed|covenant\..*|` + notCompared + `)$`)
-	setForm          = regexp.MustCompile(`^(?:re)?set (local |session )?([^ ]+)`)
+	setForm          = regexp.MustCompile(`^(?:re)?set\s+(local\s|session\s)?(\S+)`)
 	setConfigForm    = regexp.MustCompile(`\bset_config \( (?:'([\w.]+)' [,:])?`)
 	flagForm         = regexp.MustCompile(`[,>] '?(t|f)(?:rue|alse)?'? (?:: : \w+ )?\)`)
 	onlySetsForm     = regexp.MustCompile(`^select (?:(?:pg_catalog\.)?set_config \([^()]*\)(?: as \w+)?(?: , |$))+$`)
-	callForm         = regexp.MustCompile("(?i)^(?:CALL\\s+|SELECT\\s+(?:[\\w*]+\\s+FROM\\s+)?)(?:[\\w\"`]+\\.)?[\"`]?(\\w+)[\"`]?\\s*\\(")
-	builtInForm      = regexp.MustCompile(`(?i)^(?:pg_.*|current_.*|count|min|max|sum|avg|coalesce|exists|now|nextval)$`)
-	variableForm     = regexp.MustCompile(`(?i)(?:(?:current_setting|set_config)\s*\(\s*'|\bshow\s+)(` + dottedName + `)`)
+	callForm         = regexp.MustCompile(`^(?:call\s+|select\s+(?:[\w*]+\s+from\s+)?)(?:\w+\.)?(\w+)\s*\(`)
+	builtInForm      = regexp.MustCompile(`^(?:pg_.*|current_.*|set_config|count|min|max|sum|avg|coalesce|exists|now|nextval)$`)
+	variableForm     = regexp.MustCompile(`(?i)(?:(?:current_setting|set_config)\s*\(\s*'|^\s*show\s+)(` + dottedName + `)`)
 	userVariableForm = regexp.MustCompile(`(?:^|[^@\w])(@\w{1,64})\b`)
 	mySetForm        = regexp.MustCompile(`(?:^set\s|,)\s*(?:session\s+|local\s+|@@session\.|@@local\.|@@)?(time_zone|sql_mode|@\w+)\s*:?=`)
 	myAssignmentForm = regexp.MustCompile(`(@\w+\s*:=|\binto\s+@\w+(?:\s*,\s*@\w+)*)`)
+	myPlainNameForm  = regexp.MustCompile("`(\\w+)`|(`[^`]*`)")
 	myComputedForm   = regexp.MustCompile(`=[^,]*@|\(`)
 	// A reading before such a statement would change its result.
 	myUnreadForm = regexp.MustCompile(`^set\s+statement\b|\b(?:row_count|found_rows|warning_count|error_count)\b`)
 )
 
-// A dependence says whether a text depends on the settings, and if so, on those from before or after its own.
-type dependence int
-
-const (
-	noWork dependence = iota
-	workBefore
-	workAfter
-)
-
 // A scanned is what a text or a batch does.
 type scanned struct {
-	work dependence
-	// sets has each name, and whether the setting is local.
-	sets map[string]bool
-	// function is what it calls, in lower case. Only the catalog tells whether that sets anything.
+	// works says that it does more than give settings constant values, so it depends on them.
+	works bool
+	// sets has each name, and whether the setting is local. setsFirst is the part that precedes the work.
+	sets, setsFirst map[string]bool
+	// function is what it calls. Only the catalog tells whether that sets anything.
 	function string
-	// savepoints has the first word and the name of each of its statements about one.
+	// savepoints has the first word and the name of each statement about one.
 	savepoints [][2]string
-	// text includes the arguments if it sets or calls anything. Equal texts give equal values if isRepeatable is set.
-	text         string
-	isRepeatable bool
+	// text includes the arguments if it sets or calls anything. Equal texts give equal values unless isUnique is set.
+	text     string
+	isUnique bool
 }
 
 // scan reads statements, and notes the variables that they name, because PostgreSQL does not list them.
-func (p Pool) scan(texts []string, args [][]any) (found scanned) {
+func (p Pool) scan(texts []string, args [][]any) scanned {
+	if !slices.ContainsFunc(texts, p.maySet) {
+		return scanned{works: true}
+	}
+	found := scanned{sets: map[string]bool{}, text: strings.Join(texts, "; ")}
+	args = slices.Concat(args, make([][]any, len(texts)))
 	for i, text := range texts {
+		var bare string
 		if p.isMySQL {
-			p.server.add(found.scanMySQL(text)...)
-			continue
-		}
-		if mentions(text, "current_setting") || firstWord(text) == "SHOW" {
+			bare = strings.ToLower(bareMySQL(myPlainNameForm.ReplaceAllString(text, "$1$2")))
+			p.server.add(matches(userVariableForm, bare)...)
+		} else {
+			bare = barePostgres(text, args[i])
 			p.server.add(matches(variableForm, text)...)
 		}
-		var given []any
-		if i < len(args) {
-			given = args[i]
-		}
-		for statement := range splitPostgres(text) {
-			found.scanPostgres(statement, given)
+		for statement := range strings.SplitSeq(bare, ";") {
+			found.scanStatement(strings.TrimSpace(statement), text, p.isMySQL)
 		}
 	}
-	if len(texts) == 0 {
-		found.works()
-	}
-	if len(found.sets) > 0 && found.function != "" {
-		found.sets[anySetting], found.function = true, ""
-	}
-	if len(found.sets) > 0 || found.function != "" {
-		found.text, found.isRepeatable = strings.Join(texts, "; "), found.work == noWork || found.function != ""
+	maps.DeleteFunc(found.sets, func(name string, _ bool) bool { return noSettingForm.MatchString(name) })
+	p.server.add(slices.Collect(maps.Keys(found.sets))...)
+	if found.isUnique = found.works && len(found.sets) > 0; len(found.sets) > 0 || found.function != "" {
 		for _, arg := range slices.Concat(args...) {
 			value, isPlain := plainValue(arg)
-			found.text, found.isRepeatable = found.text+fmt.Sprintf(" %#v", value), found.isRepeatable && isPlain
+			found.text, found.isUnique = found.text+fmt.Sprintf(" %#v", value), found.isUnique || !isPlain
 		}
-	}
-	for name := range found.sets {
-		p.server.add(name)
 	}
 	return found
 }
 
+// maySet rules out ordinary statements without a regular expression. A call has at most four words before its parenthesis.
+func (p Pool) maySet(text string) bool {
+	head, _, hasParenthesis := strings.Cut(skipComments(text), "(")
+	return !isQuery(text) || hasParenthesis && looksLikeARead(head) && len(strings.Fields(head)) <= 4 ||
+		strings.Contains(strings.TrimRight(text, "; \n"), ";") || p.isMySQL && strings.Contains(text, "@") ||
+		mentions(text, "set_config") || mentions(text, "current_setting")
+}
+
+// scanStatement reads one bare statement of a text.
+func (f *scanned) scanStatement(statement, text string, isMySQL bool) {
+	isWork := false
+	switch word := firstWord(statement); {
+	case statement == "" || word == "LOCK":
+	case isAboutSavepoint(statement):
+		f.savepoints = append(f.savepoints, [2]string{word, statement[strings.LastIndex(statement, " ")+1:]})
+	case isMySQL:
+		isWork = f.scanMySQL(word, statement)
+	default:
+		isWork = f.scanPostgres(word, statement, text)
+	}
+	if call := callForm.FindStringSubmatch(statement); call != nil && !builtInForm.MatchString(call[1]) {
+		f.function = strings.TrimSpace(f.function + " " + call[1])
+	}
+	if f.works = f.works || isWork; !f.works {
+		f.setsFirst = maps.Clone(f.sets)
+	}
+}
+
+func (f *scanned) scanPostgres(word, statement, text string) (isWork bool) {
+	if set := setForm.FindStringSubmatch(statement); set != nil {
+		f.sets[cmp.Or(settingAliases[set[2]], set[2])] = set[1] == "local "
+		return false
+	} else if word == "DO" {
+		f.function += " " + strings.ToLower(text)
+	} else if word != "CREATE" && word != "ALTER" && word != "PREPARE" {
+		for _, name := range matches(setConfigForm, statement) {
+			flags := matches(flagForm, statement)
+			f.sets[cmp.Or(name, anySetting)] = len(flags) == 0 || slices.Contains(flags, "t")
+		}
+	}
+	return !onlySetsForm.MatchString(statement)
+}
+
+func (f *scanned) scanMySQL(word, statement string) (isWork bool) {
+	var names []string
+	switch {
+	case word == "USE":
+		names = []string{"database"}
+	case word == "SET" && firstWord(statement[len(word):]) == "ROLE":
+		names = []string{"role"}
+	case myUnreadForm.MatchString(statement):
+		isWork = true
+	case word == "SET":
+		names, isWork = matches(mySetForm, statement), myComputedForm.MatchString(statement)
+	default:
+		names, isWork = matches(userVariableForm, strings.Join(matches(myAssignmentForm, statement), " ")), true
+	}
+	for _, name := range names {
+		f.sets[name] = false
+	}
+	return isWork
+}
+
 // isLastingChoice reports whether a text only gives constant values, of which some outlast the transaction.
 func (f *scanned) isLastingChoice() bool {
-	for _, isLocal := range f.sets {
-		if !isLocal && f.work == noWork {
-			return true
-		}
-	}
-	return false
+	return !f.works && slices.Contains(slices.Collect(maps.Values(f.sets)), false)
 }
 
-func (f *scanned) works() {
-	if f.work == noWork && len(f.sets) > 0 {
-		f.work = workAfter
-	}
-	f.work = cmp.Or(f.work, workBefore)
-}
-
-func (f *scanned) add(name string, isLocal bool) {
-	if f.sets == nil {
-		f.sets = map[string]bool{}
-	}
-	if !noSettingForm.MatchString(name) {
-		f.sets[name] = isLocal
-	}
-}
-
-func (f *scanned) scanCall(statement string) {
-	f.works()
-	if call := callForm.FindStringSubmatch(skipComments(statement)); call != nil && !builtInForm.MatchString(call[1]) {
-		f.function = strings.TrimSpace(f.function + " " + strings.ToLower(call[1]))
-	}
-}
-
-func (f *scanned) scanPostgres(statement string, args []any) {
-	switch word := firstWord(statement); {
-	case word == "" || word == "LOCK":
-	case word == "SAVEPOINT" || word == "RELEASE" || word == "ROLLBACK":
-		words := normalized(statement, nil)
-		f.savepoints = append(f.savepoints, [2]string{word, words[strings.LastIndex(words, " ")+1:]})
-	case word == "DO":
-		f.works()
-		f.function += strings.ToLower(" " + statement)
-	case word == "SET" || word == "RESET":
-		if set := setForm.FindStringSubmatch(normalized(statement, nil)); set != nil {
-			f.add(cmp.Or(settingAliases[set[2]], set[2]), set[1] == "local ")
-		}
-	case mentions(statement, "set_config") && word != "CREATE" && word != "ALTER" && word != "PREPARE":
-		words := normalized(statement, args)
-		if !onlySetsForm.MatchString(words) {
-			f.works()
-		}
-		flags := matches(flagForm, words)
-		for _, name := range matches(setConfigForm, words) {
-			f.add(cmp.Or(name, anySetting), len(flags) == 0 || slices.Contains(flags, "t"))
-		}
-	default:
-		f.scanCall(statement)
-	}
-}
-
-// scanMySQL returns the variables that the text names.
-func (f *scanned) scanMySQL(text string) []string {
-	if word := firstWord(text); word != "SET" && word != "USE" && !strings.ContainsAny(text, "@;") {
-		if !isAboutSavepoint(text) {
-			f.scanCall(text)
-		}
-		return nil
-	}
-	bare := strings.ToLower(bareMySQL(text))
-	for statement := range strings.SplitSeq(bare, ";") {
-		statement = strings.TrimSpace(statement)
-		switch word := firstWord(statement); {
-		case word == "" || isAboutSavepoint(statement):
-		case word == "USE":
-			f.add("database", false)
-		case word == "SET" && firstWord(statement[len(word):]) == "ROLE":
-			f.add("role", false)
-		case myUnreadForm.MatchString(statement):
-			f.works()
-		case word == "SET":
-			if myComputedForm.MatchString(statement) {
-				f.works()
-			}
-			for _, name := range matches(mySetForm, statement) {
-				f.add(name, false)
-			}
-		default:
-			f.scanCall(statement)
-			for _, name := range matches(userVariableForm, strings.Join(matches(myAssignmentForm, statement), " ")) {
-				f.add(name, false)
-			}
-		}
-	}
-	return matches(userVariableForm, bare)
-}
-
-func splitPostgres(text string) iter.Seq[string] {
-	return func(yield func(string) bool) {
-		for token, rest := ";", text; token != "" && strings.Contains(rest, ";"); {
-			if token, rest = nextToken(rest, false); token == ";" {
-				if !yield(text[:len(text)-len(rest)-1]) {
-					return
-				}
-				text = rest
-			}
-		}
-		yield(text)
-	}
-}
-
-// normalized has a statement's tokens in lower case, with one space between them. An argument that may be a setting's name or a
-// flag takes the place of its parameter.
-func normalized(statement string, args []any) string {
+// barePostgres has a text's tokens in lower case, with one space between them. Arguments take the place of their parameters, and
+// only a literal that may be a setting's name or a flag is kept.
+func barePostgres(text string, args []any) string {
 	var words []string
-	for token, rest := nextToken(statement, false); token != ""; token, rest = nextToken(rest, false) {
+	for token, rest := nextToken(text, false); token != ""; token, rest = nextToken(rest, false) {
 		if after := strings.TrimLeft(rest, "0123456789"); token == "$" {
 			if at, _ := strconv.Atoi(rest[:len(rest)-len(after)]); at >= 1 && at <= len(args) { // Any other number is 0.
 				value, _ := plainValue(args[at-1])
 				token, rest = fmt.Sprintf("'%v'", value), after
 			}
 		}
-		if token[0] == '\'' && strings.ContainsAny(token, " ()") {
+		if len(token) > 1 && strings.ContainsAny(token, " ();") {
 			token = "?"
 		}
 		words = append(words, strings.ToLower(strings.Trim(token, `"`)))

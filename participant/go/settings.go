@@ -3,7 +3,6 @@ package covenant
 import (
 	"cmp"
 	"context"
-	"database/sql"
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
@@ -21,6 +20,8 @@ const (
 	maxVariables = 256
 	// catalogAge is how long the names from the catalog are used before it is read again.
 	catalogAge = time.Minute
+
+	cureForTenants = "use a transaction for each tenant, qualified names, or one connection"
 
 	// pgWithoutHidden gives a clause that puts an empty table in the place of each catalog that the role may not read.
 	pgWithoutHidden = `SELECT coalesce('WITH ' || string_agg(t || ' AS (SELECT (NULL::' || t || ').*)', ', '), '')
@@ -41,21 +42,21 @@ regexp_matches(text, '(?:current_setting|set_config) *[(][[:space:]]*''(` + dott
 SELECT lower(proname), prosrc !~* 'SET +LOCAL|, *(true|''t'') *[)]' FROM pg_proc WHERE oid >= 16384 AND prosrc ~* '` + pgSets + `'
 UNION SELECT lower(proname), is_lasting FROM pg_proc, setter WHERE oid >= 16384 AND strpos(lower(prosrc), name || '(') > 0)
 SELECT name, bool_and(is_lasting) AS is_lasting FROM setter GROUP BY 1) found`
-	pgReadSettings = `SELECT json_agg(ARRAY[name, encode(convert_to(setting, 'UTF8'), 'hex'), source])::text FROM (
-SELECT lower(name) AS name, setting, source FROM pg_settings WHERE source IN ('session', 'client')
+	pgReadSettings = `SELECT json_object_agg(name, encode(convert_to(setting, 'UTF8'), 'hex'))::text FROM (
+SELECT lower(name) AS name, setting FROM pg_settings WHERE source IN ('session', 'client')
 AND name !~ '^(transaction_.*|trace_notify|client_min_messages|` + notCompared + `)$|[.]'
-UNION ALL SELECT 'role', current_user::text, '' WHERE current_user <> session_user
-UNION ALL VALUES ('login', session_user::text, 'client'), ('database', current_database()::text, 'client')
-UNION ALL SELECT name, current_setting(name, true), '' FROM unnest('{%s}'::text[]) name WHERE current_setting(name, true) <> '') s`
-	pgHasDeferredTriggers = `SELECT 'yes' FROM pg_trigger JOIN pg_locks ON relation = tgrelid AND pid = pg_backend_pid()
-AND mode = 'RowExclusiveLock' WHERE tgdeferrable AND NOT tgisinternal AND tgenabled <> 'D' LIMIT 1`
+UNION ALL SELECT 'role', current_user::text WHERE current_user <> session_user
+UNION ALL VALUES ('login', session_user::text), ('database', current_database()::text)
+UNION ALL SELECT name, current_setting(name, true) FROM unnest('{%s}'::text[]) name WHERE current_setting(name, true) <> '') s`
+	pgHasDeferredTriggers = `SELECT coalesce(max(tgname::text), '') FROM pg_trigger JOIN pg_locks ON relation = tgrelid AND pid = pg_backend_pid()
+AND mode = 'RowExclusiveLock' WHERE tgdeferrable AND NOT tgisinternal AND tgenabled <> 'D'`
 
 	// A condition outside this UNION fails with error 3566 in MySQL 8.0.30.
 	myCatalog = `SELECT IFNULL(JSON_ARRAYAGG(JSON_ARRAY(n, t)), '[]') FROM (SELECT routine_name AS n, routine_definition AS t
 FROM information_schema.routines WHERE routine_schema = DATABASE() AND routine_definition LIKE '%@%' UNION ALL SELECT '', action_statement
 FROM information_schema.triggers WHERE event_object_schema = DATABASE() AND action_statement LIKE '%@%') s`
-	myReadSettings = `SELECT HEX(DATABASE()), HEX(NULLIF(CURRENT_ROLE(), 'NONE')),
-HEX(NULLIF(@@session.time_zone, @@global.time_zone)), HEX(NULLIF(@@session.sql_mode, @@global.sql_mode))`
+	myReadSettings = `'database', HEX(DATABASE()), 'role', HEX(NULLIF(CURRENT_ROLE(), 'NONE')),
+'time_zone', HEX(NULLIF(@@session.time_zone, @@global.time_zone)), 'sql_mode', HEX(NULLIF(@@session.sql_mode, @@global.sql_mode))`
 )
 
 var (
@@ -69,11 +70,6 @@ var (
 // settings have each value by name, in quotes. An empty value stands for the default. A variable has no entry only if its name
 // was not known at the reading.
 type settings map[string]string
-
-func (s settings) put(name, digits string) {
-	value, _ := hex.DecodeString(digits) // The server has encoded it.
-	s[name] = "'" + string(value) + "'"
-}
 
 func (s settings) shown(name string) string {
 	if value := s[name]; len(value) > 102 {
@@ -174,48 +170,30 @@ func (p Pool) readCatalog(ctx context.Context, l lease) error {
 	return nil
 }
 
-// readSettings returns the settings of a connection, and the names of those that somebody may have chosen since it was made. In
-// PostgreSQL, its query takes the snapshot of an open transaction.
-func (p Pool) readSettings(ctx context.Context, l lease) (found settings, chosen []string, err error) {
+// readSettings returns the settings of a connection. In PostgreSQL, its query takes the snapshot of an open transaction.
+func (p Pool) readSettings(ctx context.Context, l lease) (_ settings, err error) {
 	if err := p.readCatalog(ctx, l); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	variables, found := p.server.add(), settings{}
+	variables, found, text := p.server.add(), settings{}, ""
+	query := myReadSettings
 	for _, name := range variables {
-		found[name] = ""
+		found[name], query = "", query+", '"+name+"', HEX(CONCAT("+name+"))"
 	}
-	var rows [][3]string
 	if p.isMySQL {
-		rows, err = readMySQL(ctx, l.sql, variables)
+		err = l.sql.QueryRowContext(ctx, "SELECT JSON_OBJECT("+query+")").Scan(&text)
 	} else {
-		text, failure := askPostgres(ctx, l, fmt.Sprintf(pgReadSettings, strings.Join(variables, ",")))
-		err = cmp.Or(failure, json.Unmarshal([]byte(text), &rows))
+		text, err = askPostgres(ctx, l, fmt.Sprintf(pgReadSettings, strings.Join(variables, ",")))
 	}
-	for _, row := range rows {
-		if found.put(row[0], row[1]); row[2] != "client" {
-			chosen = append(chosen, row[0])
+	var values map[string]*string
+	err = cmp.Or(err, json.Unmarshal([]byte(text), &values))
+	for name, digits := range values {
+		if digits != nil {
+			value, _ := hex.DecodeString(*digits) // The server has encoded it.
+			found[name] = "'" + string(value) + "'"
 		}
 	}
-	return found, chosen, err
-}
-
-// readMySQL returns the name and the hexadecimal value of each setting that has one.
-func readMySQL(ctx context.Context, conn *sql.Conn, variables []string) (rows [][3]string, _ error) {
-	query, names := myReadSettings, append([]string{"database", "role", "time_zone", "sql_mode"}, variables...)
-	for _, name := range variables {
-		query += ", HEX(CONCAT(" + name + "))"
-	}
-	values, targets := make([]sql.NullString, len(names)), make([]any, len(names))
-	for i := range values {
-		targets[i] = &values[i]
-	}
-	err := conn.QueryRowContext(ctx, query).Scan(targets...)
-	for i, name := range names {
-		if values[i].Valid {
-			rows = append(rows, [3]string{name, values[i].String, map[string]string{"database": "client"}[name]})
-		}
-	}
-	return rows, err
+	return found, err
 }
 
 func otherSettings(database, why, cure string) *Error {
@@ -245,8 +223,31 @@ func (s *sharing) canAsk() bool {
 	return isMySQL || isPostgres && s.session.failure() == nil
 }
 
-func (s *sharing) read(ctx context.Context) (now settings, _ *Error) {
-	var err error
-	now, s.chosen, err = s.pool.readSettings(ctx, s.lease)
+func (s *sharing) read(ctx context.Context) (settings, *Error) {
+	now, err := s.pool.readSettings(ctx, s.lease)
 	return now, s.unread(ctx, err)
+}
+
+// compare refuses a session whose settings are not the right ones.
+func (s *sharing) compare(ctx context.Context, right settings, whose string, isExcused func(string) bool) *Error {
+	now, err := s.read(ctx)
+	if err != nil {
+		return err
+	} else if names := slices.DeleteFunc(now.difference(right), isExcused); len(names) > 0 {
+		return s.refusal("%s is %s, but %s %s", names[0], now.shown(names[0]), whose, right.shown(names[0]))
+	}
+	return nil
+}
+
+// foreign is the error for a change on which the session and a seat disagree. For a call, it shows what may choose a tenant.
+func (s *sharing) foreign(ctx context.Context, c *change, own string) *Error {
+	now, err := s.read(ctx)
+	var state []string
+	for _, name := range slices.Sorted(maps.Keys(now)) {
+		if c.isOpaque() && now[name] != "" && (name == "role" || name == "search_path" || safeVariableForm.MatchString(name)) {
+			state = append(state, name+" is "+now.shown(name))
+		}
+	}
+	shown := cmp.Or(strings.Join(state, " and "), c.name+" is "+now.shown(c.name))
+	return cmp.Or(err, s.refusal("%.400s from other work, but this connection %.400s", shown, own))
 }

@@ -2,65 +2,96 @@ package covenant
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
+	"sync/atomic"
 )
 
 // This file refuses work that would get other settings from a branch's one session than from the connection that it was sent on.
 // docs/internals/tenants.md has the steps, which have the same names in all libraries.
 
-const cureForTenants = "use a transaction for each tenant, qualified names, or one connection"
+// A holder is the application's hold on one connection of a handle: a Tx, a Conn, or a single statement of database/sql.
+type holder struct {
+	// taken is the context with which the application would have taken the connection from its pool.
+	taken context.Context
+	// isLeft says that the connection would be back in its pool.
+	isLeft atomic.Bool
+}
+
+// A change is what one statement has done to one setting. The call of a function has a name that ends with ().
+type change struct {
+	name, text string
+	seat       *seat
+	// Changes with equal keys give one setting equal values.
+	key string
+	// earlier is what its seat had before, and covered what the session had before.
+	earlier, covered             *change
+	time                         int
+	isLocal, hasEnded, isDropped bool
+}
+
+// isOpaque reports whether it may have changed any setting.
+func (c *change) isOpaque() bool {
+	return c.name == anySetting || c.name == hooked || strings.HasSuffix(c.name, "()")
+}
+
+// A seat is one connection of the application in one branch, with the changes that it would have without Covenant.
+type seat struct {
+	// holder is nil for the handle, whose taken is the context of its last statement.
+	holder         *holder
+	taken          context.Context
+	changes        map[string]*change
+	hasUncommitted bool
+}
+
+// A savepoint has what a rollback to it brings back.
+type savepoint struct {
+	name         string
+	time         int
+	taken        context.Context
+	hasUnreadEnd bool
+}
 
 // sharing has the seats of one branch, whose connLock guards it. It sends nothing until a setting has changed after some work.
 type sharing struct {
 	*branch
 	// taken is the context for which the pool's hooks have set the session up.
-	taken     context.Context
-	checkouts []checkout
-	seats     map[*holder]*seat
-	// handle is the seat of all statements directly on the handle, and what it sets holds for all. hooks owns what checkOut finds.
-	handle, hooks, current *seat
+	taken context.Context
+	seats map[*holder]*seat
+	// handle is the seat of all statements directly on the handle, and what it sets holds for all.
+	handle, current *seat
 	// guest has sent the last statement, which counts as the handle's unless the guest turns out to be a Conn.
 	guest   *holder
-	inForce changes
-	// checked has what each seat wanted when it last worked. For those names, it is enough that the session has worked.
-	checked map[*seat]changes
-	// free has the names that only the handle has set.
-	free map[string]bool
+	inForce map[string]*change
 	// worked has the settings of the work so far, and ended those with which turns have left uncommitted work.
 	worked settings
 	ended  []settings
-	// chosen has the names that somebody may have set, as of the last reading.
-	chosen     []string
+	// good has the times of the keys that were in force during work with the current settings.
+	good       map[string]int
 	savepoints []savepoint
 	// prepared has the texts that pgx runs for the names of prepared statements.
 	prepared map[string]string
+	// calls has the texts that have called a function, and lastCall is a function that no reading has preceded.
+	calls    map[string]bool
 	lastCall string
-	clock    int
 	// These are the times of the first and the last statement that set or worked, of the turn's begin, of the last statement of
 	// any kind, and of the first work.
 	first, seatedAt, turn, last, worker int
 	// variables is how many of them the readings have.
-	variables int
+	clock, variables int
 	// isContested says that a later turn has changed a setting, so all further work must have worked. isUnread says that the
 	// session still has the settings of the last work.
-	isContested, isUnread                                    bool
-	hasHandedOver, hasUnreadEnd, isDue, isInTx, isHookUndone bool
-}
-
-type savepoint struct {
-	name  string
-	time  int
-	taken context.Context
+	isContested, isUnread                            bool
+	hasHandedOver, hasUnreadEnd, isDue, isHookUndone bool
 }
 
 func newSharing(b *branch, taken context.Context) sharing {
 	taken = b.pool.hookKeys.frozen(taken)
 	return sharing{
-		branch: b, taken: taken, handle: &seat{server: b.pool.server, taken: taken, changes: changes{}}, hooks: &seat{server: b.pool.server},
-		seats: map[*holder]*seat{}, inForce: changes{}, checked: map[*seat]changes{}, free: map[string]bool{}, prepared: map[string]string{},
+		branch: b, taken: taken, handle: &seat{taken: taken, changes: map[string]*change{}}, seats: map[*holder]*seat{},
+		inForce: map[string]*change{}, good: map[string]int{}, prepared: map[string]string{}, calls: map[string]bool{},
 	}
 }
 
@@ -71,7 +102,7 @@ func (s *sharing) tick() int {
 
 func (s *sharing) scan(texts []string, how traits) scanned {
 	if how.isPreparing {
-		return scanned{work: s.pool.scan(texts, nil).work}
+		return scanned{works: s.pool.scan(texts, nil).works}
 	}
 	for i, text := range texts {
 		if known, ok := s.prepared[text]; ok {
@@ -81,18 +112,96 @@ func (s *sharing) scan(texts []string, how traits) scanned {
 	return s.pool.scan(texts, how.args)
 }
 
-func (s *sharing) hasEarlierWork() bool {
-	return s.worker != 0 && s.worker < s.turn
+// seat returns the seat of a holder, which is nil for a statement on a pool of pgx. database/sql does not tell a Conn from a
+// statement on the handle, so an unknown holder is a guest unless it is known to stay.
+func (s *sharing) seat(h *holder, stays bool) *seat {
+	s.settleGuest()
+	if h != nil && s.seats[h] == nil && stays {
+		maps.DeleteFunc(s.seats, func(old *holder, _ *seat) bool { return old.isLeft.Load() })
+		s.seats[h] = &seat{holder: h, taken: s.pool.hookKeys.frozen(h.taken), changes: map[string]*change{}}
+	}
+	if own := s.seats[h]; own != nil {
+		return own
+	}
+	s.guest = h
+	return s.handle
+}
+
+// settleGuest makes up for the hand-over to a guest that still has its connection, and so is a Conn.
+func (s *sharing) settleGuest() {
+	h := s.guest
+	if s.guest = nil; h == nil || h.isLeft.Load() {
+		return
+	}
+	own := s.seat(h, true)
+	// The turn only began if the statement has set something or worked.
+	if s.seatedAt == s.last {
+		s.current, s.turn, s.hasHandedOver, s.isDue = own, s.last, s.hasHandedOver || s.first < s.last, true
+	}
+	for name, c := range s.handle.changes {
+		if c != nil && c.time > s.last {
+			s.handle.changes[name], own.changes[name], c.earlier, c.seat = c.earlier, c, nil, own
+			s.contest()
+		}
+	}
+}
+
+// isReal is false for the call of a function that is not known to set anything.
+func (s *sharing) isReal(c *change) bool {
+	function, isCall := strings.CutSuffix(c.name, "()")
+	return !isCall || s.pool.server.isSetter(function)
+}
+
+func (s *sharing) isLasting(c *change) bool {
+	function, isCall := strings.CutSuffix(c.name, "()")
+	setters, _ := s.pool.server.catalog()
+	return isCall && setters[function] || !isCall && !c.isLocal
+}
+
+// kept returns the last change of a seat's chain that its own connection would still have, or nil.
+func (s *sharing) kept(c *change) *change {
+	for c != nil && (c.isDropped || c.hasEnded && !s.isLasting(c)) {
+		c = c.earlier
+	}
+	return c
+}
+
+// record notes what a statement sets.
+func (s *sharing) record(own *seat, found scanned) (made []*change) {
+	sets, key, time := maps.Clone(found.sets), found.text, s.tick()
+	if found.function != "" {
+		sets[found.function+"()"], s.calls[found.text] = false, true
+	}
+	if found.isUnique {
+		key = strconv.Itoa(time)
+	}
+	for name, isLocal := range sets {
+		c := &change{name: name, text: found.text, seat: own, key: name + " " + key, earlier: s.kept(own.changes[name]), time: time, isLocal: isLocal}
+		own.changes[name], made = c, append(made, c)
+	}
+	return made
+}
+
+func (s *sharing) wanted(own *seat) map[string]*change {
+	wanted := map[string]*change{}
+	for _, one := range []*seat{s.handle, own} {
+		for name, last := range one.changes {
+			if c := s.kept(last); c != nil {
+				wanted[name] = c
+			}
+		}
+	}
+	return wanted
 }
 
 // before comes before each statement.
 func (s *sharing) before(ctx context.Context, o origin, taken context.Context, found scanned) *Error {
-	own := s.seat(o.holder, o.inner != nil)
-	s.last, s.isInTx = s.tick(), o.inner != nil
+	own, isUsed := s.seat(o.holder, o.inner != nil), s.current != nil
+	s.last = s.tick()
 	for _, one := range found.savepoints {
 		s.follow(one[0], one[1], own)
 	}
-	if len(found.sets) == 0 && found.work == noWork || !s.canAsk() {
+	if len(found.sets) == 0 && !found.works || !s.canAsk() {
 		return nil
 	}
 	if _, isUse := found.sets["database"]; isUse && s.pool.isMySQL {
@@ -100,159 +209,126 @@ func (s *sharing) before(ctx context.Context, o origin, taken context.Context, f
 			return s.unread(ctx, err)
 		}
 	}
-	isUsed := s.current != nil
-	s.handOver(own, taken)
-	if err := s.learnVariables(ctx); err != nil {
-		return err
-	} else if err := s.checkLastCall(ctx); err != nil {
+	s.takeTurn(own, taken)
+	if err := s.learn(ctx, found.function); err != nil {
 		return err
 	} else if err := s.checkOut(ctx, own, isUsed); err != nil {
 		return err
 	}
-	if found.function != "" && s.hasHandedOver {
-		if err := s.pool.readCatalog(ctx, s.lease); err != nil {
-			return s.unread(ctx, err)
-		}
+	if found.works {
+		// Outside a Tx, the work would commit at once.
+		defer func() { own.hasUncommitted, s.hasUnreadEnd = o.inner != nil, s.hasUnreadEnd || o.inner == nil }()
 	}
 	if len(found.sets) > 0 || found.function != "" && s.pool.server.isSetter(found.function) {
 		return s.set(ctx, own, found)
 	}
 	err := s.work(ctx, own)
 	if found.function != "" && !s.hasHandedOver {
-		// The catalog is not read for a single connection, so the call counts both as work and as a setting.
-		made := own.record(found, s.tick())
-		s.putInForce(made)
-		s.lastCall, made[0].isUnnoted = found.function, true
+		// The catalog is not read for a single connection, so the call counts both as work and as a change.
+		s.lastCall, s.good = found.function, map[string]int{}
+		s.putInForce(s.record(own, found)...)
 	}
 	return err
 }
 
-// checkLastCall deals with a call that no reading has preceded, so that the settings of the work before it are not known.
-func (s *sharing) checkLastCall(ctx context.Context) *Error {
-	function := s.lastCall
-	if s.lastCall = ""; function == "" || !s.hasHandedOver {
-		return nil
+// takeTurn makes a seat the current one. The handle counts as another connection if the hooks may tell its contexts apart.
+func (s *sharing) takeTurn(own *seat, taken context.Context) {
+	if s.current == nil {
+		s.first, s.isDue = s.last, true
+	} else if own != s.current || own == s.handle && !s.pool.areAlike(own.taken, taken) {
+		s.handOver()
 	}
-	if err := s.pool.readCatalog(ctx, s.lease); err != nil || !s.pool.server.isSetter(function) {
-		return s.unread(ctx, err)
-	} else if s.isContested {
-		return s.refusal("%.200s has changed a setting after earlier work", function)
-	}
-	s.worked, s.worker, s.isUnread = nil, 0, false
-	return nil
-}
-
-// learnVariables completes earlier readings with the variables that were not known then, and so have not been set since.
-func (s *sharing) learnVariables(ctx context.Context) *Error {
-	known := s.pool.server.add()
-	fresh := known[s.variables:]
-	if s.variables = len(known); len(fresh) == 0 {
-		return nil
-	}
-	s.isDue, s.checkouts = true, nil
-	maps.DeleteFunc(s.checked, func(one *seat, _ changes) bool { return s.hasOrigin(one) })
-	var now settings
-	for _, reading := range append([]settings{s.worked}, s.ended...) {
-		for _, name := range fresh {
-			if _, isRead := reading[name]; isRead || reading == nil {
-				continue
-			}
-			if now == nil {
-				var err *Error
-				if now, err = s.read(ctx); err != nil {
-					return err
-				}
-			}
-			reading[name] = now[name]
-		}
-	}
-	return nil
-}
-
-// handOver gives a seat the turn. The handle counts as another connection if the hooks may tell its contexts apart.
-func (s *sharing) handOver(own *seat, taken context.Context) {
-	isOther := own != s.current
-	if own == s.handle {
-		if !s.pool.areAlike(own.taken, taken) {
-			isOther = true
-			delete(s.checked, own)
-		}
+	if s.current, s.seatedAt = own, s.last; own == s.handle {
 		own.taken = s.pool.hookKeys.frozen(taken)
 	}
-	if s.current == nil {
-		s.first = s.last
-	} else if isOther {
-		s.endTurn()
-	}
-	s.current, s.seatedAt, s.isDue = own, s.last, s.isDue || isOther
 }
 
-func (s *sharing) endTurn() {
+func (s *sharing) handOver() {
 	s.hasUnreadEnd = s.hasUnreadEnd || s.current.hasUncommitted
 	s.turn, s.hasHandedOver, s.isDue = s.tick(), true, true
 }
 
-// end follows the end of an outermost Tx. MySQL's rollback undoes no setting.
+// end follows the end of an outermost Tx that began at the time since. MySQL's rollback undoes no setting.
 func (s *sharing) end(own *seat, keep bool, since int) {
-	own.end(keep || s.pool.isMySQL, since)
+	for _, c := range own.changes {
+		for ; c != nil && c.time > since; c = c.earlier {
+			c.hasEnded, c.isDropped = true, c.isDropped || !keep && !s.pool.isMySQL
+		}
+	}
 	if own.hasUncommitted = own.hasUncommitted && keep; own == s.current {
-		s.endTurn()
+		s.handOver()
 	}
 	own.hasUncommitted = false
 }
 
-// leavesWork follows work, which outside a Tx would commit at once.
-func (s *sharing) leavesWork(own *seat) {
-	own.hasUncommitted, s.hasUnreadEnd = s.isInTx, s.hasUnreadEnd || !s.isInTx
+// learn reads the catalog if a call matters now, and completes earlier readings with new variables.
+func (s *sharing) learn(ctx context.Context, function string) *Error {
+	if s.hasHandedOver && (function != "" || s.isDue && len(s.calls) > 0) {
+		if err := s.pool.readCatalog(ctx, s.lease); err != nil {
+			return s.unread(ctx, err)
+		}
+	}
+	if s.hasHandedOver && s.lastCall != "" && s.pool.server.isSetter(s.lastCall) {
+		if s.isContested {
+			return s.refusal("%.200s has changed a setting after earlier work", s.lastCall)
+		}
+		// No reading has preceded it, so the settings of the work before it are not known.
+		s.worked, s.worker, s.isUnread = nil, 0, false
+	}
+	fresh := s.pool.server.add()[s.variables:]
+	s.lastCall, s.variables, s.isDue = "", s.variables+len(fresh), s.isDue || len(fresh) > 0
+	if len(fresh) == 0 || s.worked == nil && s.ended == nil {
+		return nil
+	}
+	now, err := s.read(ctx)
+	for _, reading := range append([]settings{s.worked}, s.ended...) {
+		for _, name := range fresh {
+			if _, isRead := reading[name]; !isRead && reading != nil {
+				reading[name] = now[name]
+			}
+		}
+	}
+	return err
 }
 
 func (s *sharing) set(ctx context.Context, own *seat, found scanned) *Error {
-	if found.work == workBefore {
-		// What has followed the same statement in an earlier turn is no reason to refuse it, as it may be set up next.
-		until := s.tick()
-		for _, c := range s.inForce {
-			if c.key == found.text {
-				until = min(until, c.time)
-			}
-		}
-		if err := s.checkOwn(ctx, own, until); err != nil {
+	if found.works {
+		if err := s.checkOwn(ctx, own, found); err != nil {
 			return err
 		}
 	}
-	made := own.record(found, s.tick())
-	if slices.ContainsFunc(made, func(c *change) bool { return !s.isRepeat(c) }) {
+	made := s.record(own, found)
+	if found.function != "" || slices.ContainsFunc(made, func(c *change) bool { return !s.isRepeat(c) }) {
 		if err := s.note(ctx); err != nil {
 			return err
 		}
-		s.isContested = s.isContested || s.hasEarlierWork()
+		s.contest()
 	}
-	if s.putInForce(made); found.work != noWork {
-		s.leavesWork(own)
-	}
-	if found.work == workAfter {
-		return s.checkOwn(ctx, own, s.tick())
-	}
+	s.putInForce(made...)
 	return nil
 }
 
-func (s *sharing) isRepeat(c *change) bool {
-	if s.inForce.key(c.name) != c.key {
-		return false
-	}
-	for _, one := range s.inForce {
-		if one.time > s.inForce[c.name].time && one.key != c.key && (c.isOpaque() || one.isOpaque()) {
-			return false
-		}
-	}
-	return true
+// contest follows a change, which earlier work must not notice if that belongs to an earlier turn.
+func (s *sharing) contest() {
+	s.isContested = s.isContested || s.worker != 0 && s.worker < s.turn
 }
 
-func (s *sharing) putInForce(made []*change) {
+func (s *sharing) isRepeat(c *change) bool {
+	old := s.inForce[c.name]
+	return old != nil && old.key == c.key && !slices.ContainsFunc(slices.Collect(maps.Values(s.inForce)), func(one *change) bool {
+		return one.time > old.time && s.mayOverlap(c, one)
+	})
+}
+
+// mayOverlap reports whether the order of two changes with different names may matter.
+func (s *sharing) mayOverlap(one, other *change) bool {
+	return (one.isOpaque() || other.isOpaque()) && s.isReal(one) && s.isReal(other)
+}
+
+func (s *sharing) putInForce(made ...*change) {
 	for _, c := range made {
-		s.free[c.name] = c.seat == s.handle && (s.free[c.name] || s.inForce[c.name] == nil)
-		c.covered, s.inForce[c.name] = s.inForce[c.name], c
+		c.covered, s.inForce[c.name], s.isDue = s.inForce[c.name], c, true
 	}
-	s.isDue = true
 }
 
 // note reads the settings of the work so far, because they are about to change.
@@ -280,100 +356,64 @@ func (s *sharing) work(ctx context.Context, own *seat) *Error {
 		s.worker = s.tick()
 	}
 	if !s.isUnread && s.isContested && s.worked != nil {
-		if now, err := s.read(ctx); err != nil {
-			return err
-		} else if err := s.compare(s.worked, now, "earlier work had", s.isFree); err != nil {
+		if err := s.compare(ctx, s.worked, "earlier work had", s.isFree); err != nil {
 			return err
 		}
 	} else if !s.isUnread {
-		clear(s.checked)
+		clear(s.good)
 	}
-	s.isUnread = true
-	if s.leavesWork(own); !s.isDue {
+	if s.isUnread = true; !s.isDue {
 		return nil
 	}
-	err := s.checkOwn(ctx, own, s.tick())
-	s.checked[own], s.isDue = s.wanted(own), false
+	err := s.checkOwn(ctx, own, scanned{})
+	maps.Copy(s.good, s.keysInForce())
+	s.isDue = false
 	return err
 }
 
-func (s *sharing) isSetter(name string) bool {
-	return !isCall(name) || s.pool.server.isSetter(strings.TrimSuffix(name, callSuffix))
-}
-
-// checkOwn refuses work if the session has something from before until that the seat would not have by itself.
-func (s *sharing) checkOwn(ctx context.Context, own *seat, until int) *Error {
-	var checked changes
-	if s.isUnread {
-		checked = s.checked[own]
-	}
-	if slices.ContainsFunc(s.doubtful(own, checked, until), isCall) {
-		if err := s.pool.readCatalog(ctx, s.lease); err != nil {
-			return s.unread(ctx, err)
+// keysInForce has the times of the changes that the pool's hooks cannot have replaced.
+func (s *sharing) keysInForce() map[string]int {
+	times := map[string]int{}
+	for _, c := range s.inForce {
+		if hook := s.inForce[hooked]; hook == nil || c.time > hook.time {
+			times[c.key] = c.time
 		}
 	}
-	// Only the catalog has told which calls set anything, and which of them last.
-	doubtful := slices.DeleteFunc(s.doubtful(own, checked, until), func(name string) bool { return !s.isSetter(name) })
-	isNew, wanted := checked == nil && s.hasOrigin(own), s.wanted(own)
-	if len(doubtful) == 0 && !isNew {
-		return nil
-	}
-	now, err := s.read(ctx)
-	if err != nil {
-		return err
-	}
-	hasForeign := func(test func(*change) bool) bool {
-		return slices.ContainsFunc(doubtful, func(name string) bool { return s.inForce[name] != nil && test(s.inForce[name]) })
-	}
-	for _, name := range slices.Sorted(maps.Keys(wanted)) {
-		c := wanted[name]
-		isCovered := hasForeign(func(one *change) bool { return one.time > c.time && (c.isOpaque() || one.isOpaque()) })
-		if !slices.Contains(doubtful, name) && (!isCovered || checked.key(name) == c.key || !s.isSetter(name)) {
-			continue
-		} else if c.isOpaque() {
-			return s.refusal("a setting has changed, but its connection has run %.400s", c.text)
-		}
-		return s.refusal("%s is %s, but its connection has run %.400s", name, now.shown(name), c.text)
-	}
-	isAll := isNew || hasForeign((*change).isOpaque)
-	isExcused := func(name string) bool { return wanted[name] != nil || !isAll && !slices.Contains(doubtful, name) }
-	chosen := slices.DeleteFunc(s.chosen, isExcused)
-	if !s.hasOrigin(own) && len(chosen) == 0 && !hasForeign(func(one *change) bool { return !one.isOpaque() }) {
-		return nil
-	}
-	origin, cause := s.ask(ctx, own)
-	switch {
-	case cause == nil:
-		return s.compare(origin, now, "its connection has", isExcused)
-	case ctx.Err() != nil:
-		return swallowed(s.name, ctx.Err())
-	case len(doubtful) == 0:
-		return otherSettings(s.name, fmt.Sprintf("the pool's hooks may give another context other settings, and cannot be asked (%v)", cause), cureForHooks)
-	case len(chosen) == 0:
-		chosen = doubtful
-	}
-	return s.refusal("%s is %s from earlier work, but its connection has not set it", slices.Min(chosen), now.shown(slices.Min(chosen)))
+	return times
 }
 
-func (s *sharing) doubtful(own *seat, checked changes, until int) (names []string) {
-	wanted, all := s.wanted(own), maps.Clone(s.inForce)
-	maps.Copy(all, wanted)
-	for name := range all {
-		isExcused := s.inForce[name] != nil && s.inForce[name].time >= until || checked != nil && checked.key(name) == wanted.key(name)
-		if s.inForce.key(name) != wanted.key(name) && !isExcused {
-			names = append(names, name)
-		}
-	}
-	return names
-}
-
+// isFree reports whether only the handle has set a name, which then holds for all work.
 func (s *sharing) isFree(name string) bool {
-	return s.free[name]
+	c := s.inForce[name]
+	for c != nil && c.seat == s.handle && c.covered != nil {
+		c = c.covered
+	}
+	return c != nil && c.seat == s.handle && s.keysInForce()[s.inForce[name].key] != 0
 }
 
-func (s *sharing) compare(right, now settings, whose string, isExcused func(string) bool) *Error {
-	if names := slices.DeleteFunc(now.difference(right), isExcused); len(names) > 0 {
-		return s.refusal("%s is %s, but %s %s", names[0], now.shown(names[0]), whose, right.shown(names[0]))
+// checkOwn refuses work if the session has other changes than the seat would have by itself.
+func (s *sharing) checkOwn(ctx context.Context, own *seat, found scanned) *Error {
+	wanted, keys, hasOrigin := s.wanted(own), s.keysInForce(), s.hasOrigin(own)
+	// has reports whether the keys include a wanted change, after the seat's earlier ones that it may replace.
+	has := func(keys map[string]int, c *change) bool {
+		return keys[c.key] != 0 && !slices.ContainsFunc(slices.Collect(maps.Values(wanted)), func(one *change) bool {
+			return one.time < c.time && keys[one.key] > keys[c.key] && s.mayOverlap(c, one)
+		})
+	}
+	isSetFirst := func(name string) bool { _, ok := found.setsFirst[name]; return ok }
+	for _, name := range slices.Sorted(maps.Keys(wanted)) {
+		if c := wanted[name]; s.isReal(c) && !isSetFirst(name) && !has(keys, c) && (!s.isUnread || !has(s.good, c)) {
+			return s.foreign(ctx, c, "has run "+c.text)
+		}
+	}
+	if hasOrigin {
+		return s.compareWithOrigin(ctx, own, func(name string) bool { return wanted[name] != nil || isSetFirst(name) })
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.inForce)) {
+		// A call that has run before may be the first of several that set a connection up.
+		if c := s.inForce[name]; wanted[name] == nil && name != hooked && s.isReal(c) && !isSetFirst(name) && !s.calls[found.text] {
+			return s.foreign(ctx, c, "has the pool's default")
+		}
 	}
 	return nil
 }
@@ -381,46 +421,38 @@ func (s *sharing) compare(right, now settings, whose string, isExcused func(stri
 // follow learns of a SAVEPOINT, a RELEASE or a ROLLBACK to one. own is nil for that of a child.
 func (s *sharing) follow(word, name string, own *seat) {
 	if word == "SAVEPOINT" {
-		s.savepoints = append(s.savepoints, savepoint{name, s.tick(), s.taken})
+		s.savepoints = append(s.savepoints, savepoint{name, s.tick(), s.taken, s.hasUnreadEnd})
 		return
 	}
 	for at, one := range slices.Backward(s.savepoints) {
 		if one.name == name {
-			if s.savepoints = s.savepoints[:at]; word == "ROLLBACK" {
-				s.undo(one, own)
+			if s.savepoints = s.savepoints[:at]; word == "ROLLBACK" && !s.pool.isMySQL {
 				s.savepoints = append(s.savepoints, one)
+				s.undo(one, own)
 			}
 			return
 		}
 	}
 }
 
-// undo follows a rollback to a savepoint. Other seats than own still want their changes, unless a child was aborted.
-func (s *sharing) undo(to savepoint, own *seat) {
-	if !s.pool.isMySQL {
-		s.taken = to.taken
-		s.takeBack(to.time, own)
-	}
-}
-
 // failed says that the last statement has failed, and so has set nothing.
 func (s *sharing) failed() {
-	s.takeBack(s.last, nil)
+	s.undo(savepoint{time: s.last, taken: s.taken}, nil)
 }
 
-func (s *sharing) takeBack(time int, own *seat) {
+// undo takes back the changes after a savepoint. Other seats than own still want theirs, unless own is nil.
+func (s *sharing) undo(to savepoint, own *seat) {
+	s.taken = to.taken
 	for name, last := range s.inForce {
 		c := last
-		for ; c != nil && c.time > time; c = c.covered {
-			c.isDropped, s.isDue, s.isHookUndone = c.isDropped || own == nil || c.seat == own, true, s.isHookUndone || c.seat == s.hooks
+		for ; c != nil && c.time > to.time; c = c.covered {
+			c.isDropped, s.isDue, s.isHookUndone = c.isDropped || own == nil || c.seat == own, true, s.isHookUndone || name == hooked
 		}
 		if s.inForce[name] = c; c == nil {
 			delete(s.inForce, name)
 		}
-		setters, isFresh := s.pool.server.catalog()
-		if c != last && (last.seat == s.hooks || s.inForce.key(name) != last.key) && (!isCall(name) || !isFresh || len(setters) > 0 || s.isSetter(name)) {
-			s.isUnread, s.hasUnreadEnd = false, s.hasUnreadEnd && last.isUnnoted
-			clear(s.checked)
+		if c != last && (c == nil || c.key != last.key || c.isOpaque()) && s.isReal(last) {
+			s.isUnread, s.hasUnreadEnd, s.good = false, s.hasUnreadEnd && to.hasUnreadEnd, map[string]int{}
 		}
 	}
 }
@@ -429,16 +461,13 @@ func (s *sharing) takeBack(time int, own *seat) {
 func (s *sharing) beforeCommit(ctx context.Context) *Error {
 	if s.settleGuest(); len(s.ended) == 0 && (!s.isContested || s.lastCall == "") || !s.canAsk() {
 		return nil
-	}
-	if err := s.checkLastCall(ctx); err != nil || len(s.ended) == 0 {
-		return err
-	}
-	now, err := s.read(ctx)
-	if err != nil {
+	} else if err := s.learn(ctx, ""); err != nil {
 		return err
 	}
 	for _, one := range s.ended {
-		if refusal := s.compare(one, now, "the deferred triggers of earlier work need", s.isFree); refusal != nil {
+		if refusal := s.compare(ctx, one, "the deferred triggers of earlier work need", s.isFree); s.isBroken {
+			return refusal
+		} else if refusal != nil {
 			if found, err := askPostgres(ctx, s.lease, pgHasDeferredTriggers); err != nil || found == "" {
 				return s.unread(ctx, err)
 			}
@@ -453,7 +482,7 @@ func (s *sharing) beforeCommit(ctx context.Context) *Error {
 func (s *sharing) isSpoiled(hasFailed bool) bool {
 	s.settleGuest()
 	for _, c := range s.inForce {
-		for c != nil && c.seat != s.hooks && !c.isLasting() {
+		for c != nil && !s.isLasting(c) {
 			c = c.covered
 		}
 		if c != nil && c.seat != s.handle && (hasFailed || c.isDropped || c.seat.holder != nil && !c.seat.holder.isLeft.Load()) {

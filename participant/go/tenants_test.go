@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 // inTurn runs each list of statements in a Tx of its own.
@@ -34,11 +35,11 @@ func TestTheErrorNamesTheSettingBothValuesAndTheCure(t *testing.T) {
 	withLateTable(t, s.direct["orders"])
 	for _, one := range [][4]string{
 		{"orders", "SET LOCAL app.tenant = 'red'", "SET LOCAL app.tenant = 'blue'", "app.tenant is 'blue', but earlier work had 'red'"},
-		{"orders", "SET LOCAL search_path = red", "SELECT 1", "search_path is 'red', but its connection has the default"},
+		{"orders", "SET LOCAL search_path = red", "SELECT 1", "search_path is 'red' from other work, but this connection has the pool's default"},
 		{"orders", "SELECT 1", "SET ROLE pg_read_all_stats", "role is 'pg_read_all_stats', but earlier work had the default"},
-		{"orders", "SELECT go_become('red')", "SELECT 1", "app.tenant is 'red', but its connection has the default"},
-		{"stock", "SET @tenant = 'red'", "SELECT @tenant := 'blue'", "@tenant is 'red', but its connection has the default"},
-		{"stock", "USE other", "SELECT 1", "database is 'other', but its connection has 'stock'"},
+		{"orders", "SELECT go_become('red')", "SELECT 1", "app.tenant is 'red' from other work, but this connection has the pool's default"},
+		{"stock", "SET @tenant = 'red'", "SELECT @tenant := 'blue'", "@tenant is 'red' from other work, but this connection has the pool's default"},
+		{"stock", "USE other", "SELECT 1", "database is 'other' from other work, but this connection has the pool's default"},
 	} {
 		s.refused(ErrMisuse, "a transaction has one session in "+one[0]+", where "+one[3]+"; "+cureForTenants, func(ctx context.Context) error {
 			return careless(inTurn(ctx, sqlVisitor(s.DB(one[0]), ""), []string{one[1], "SELECT 2"}, []string{one[2], "SELECT 2"}))
@@ -115,6 +116,55 @@ func TestAHookCannotEndTheBranch(t *testing.T) {
 			return careless(s.insert(ctx, 1, both...), s.insert(context.WithValue(ctx, tenantKey{}, "red"), 2, "orders"))
 		})), want)
 		equal(t, s.items(), map[bool]string{true: "[1 2] [1]", false: "[] []"}[want == ""])
+	}
+}
+
+// releasingPgx sets a tenant only for a context that has one, and resets it in AfterRelease. isGood gives the hooks' results.
+func releasingPgx(t *testing.T, isGood func(hook string) bool) Pool {
+	config := must(pgxpool.ParseConfig(env(t, "ORDERS_URL")))
+	config.PrepareConn = func(ctx context.Context, conn *pgx.Conn) (bool, error) {
+		if ctx.Value(tenantKey{}) == "" {
+			return isGood("PrepareConn"), nil
+		}
+		return true, chooseByContext(ctx, conn)
+	}
+	config.AfterRelease = func(conn *pgx.Conn) bool {
+		_, err := conn.Exec(context.Background(), "RESET search_path; RESET app.tenant")
+		return err == nil && isGood("AfterRelease")
+	}
+	pool := must(pgxpool.NewWithConfig(t.Context(), config))
+	t.Cleanup(pool.Close)
+	return Pgx(pool)
+}
+
+func TestAfterReleaseKeepsATenantFromAContextWithoutOne(t *testing.T) {
+	s := newShop(t, withOrders(releasingPgx(t, func(string) bool { return true })))
+	isKind(t, s.lookWith("public", ""), ErrMisuse, "app.tenant is the default, but earlier work had 'public'")
+	succeed(t, s.lookWith("public", "public"))
+}
+
+func TestAHookThatReturnsFalseFailsTheBlock(t *testing.T) {
+	for _, failing := range []string{"PrepareConn", "AfterRelease"} {
+		s := newShop(t, withOrders(releasingPgx(t, func(hook string) bool { return hook != failing })))
+		isKind(t, s.lookWith("public", ""), ErrMisuse, "one returned false")
+	}
+}
+
+func TestAConnGetsNoTenantFromAnotherThatHasSentTheSameStatements(t *testing.T) {
+	s := newShop(t)
+	withLateTable(t, s.direct["orders"])
+	const red, blue, become = "SET app.other = 1; SET app.tenant = 'red'", "SET app.tenant = 'blue'", "SELECT go_become('red')"
+	for _, turns := range [][2][]string{{{red}, {red, blue, "SELECT 1"}}, {{become, blue}, {become}}} {
+		conns := []*sql.Conn{must(s.DB("orders").Conn(t.Context())), must(s.DB("orders").Conn(t.Context()))}
+		s.refused(ErrMisuse, "but this connection has run", func(ctx context.Context) error {
+			for i, statements := range turns {
+				for _, statement := range statements {
+					must(conns[i].ExecContext(ctx, statement))
+				}
+			}
+			return sqlVisitor(conns[0], "").exec(ctx, "SELECT 1")
+		})
+		succeed(t, errors.Join(conns[0].Close(), conns[1].Close()))
 	}
 }
 
@@ -228,6 +278,31 @@ func TestWhatTheHandleSetsHoldsForTheBlock(t *testing.T) {
 				return cmp.Or(s.exec(ctx, "orders", "SET LOCAL app.tenant = 0"), errOwn)
 			}), errOwn)
 			return s.exec(ctx, "orders", "SELECT 1 / current_setting('app.tenant')::int")
+		}))
+	}
+}
+
+func TestTheHandleNeitherLosesItsSettingNorReplacesThatOfATx(t *testing.T) {
+	s := newShop(t)
+	withLateTable(t, s.direct["orders"])
+	_, pool := s.visitors()
+	const red, blue = "SET LOCAL app.tenant = 'red'", "SET LOCAL app.tenant = 'blue'"
+	s.refused(ErrMisuse, "deferred triggers", func(ctx context.Context) error {
+		return cmp.Or(inTurn(ctx, pool, []string{red, "INSERT INTO go_late DEFAULT VALUES"}), pool.exec(ctx, blue))
+	})
+	s.refused(ErrMisuse, "this connection has run "+blue, func(ctx context.Context) error {
+		succeed(t, cmp.Or(pool.exec(ctx, red), inTurn(ctx, pool, []string{"SELECT 1"})))
+		tx, end := pool.begin(ctx)
+		succeed(t, cmp.Or(tx.exec(ctx, "SAVEPOINT s"), pool.exec(ctx, blue), pool.exec(ctx, "SELECT 1"), tx.exec(ctx, "ROLLBACK TO s")))
+		return cmp.Or(pool.exec(ctx, "SELECT 1"), end(true))
+	})
+}
+
+func TestALastSettingPassesWithoutDeferredTriggers(t *testing.T) {
+	for _, s := range []*shop{newShop(t, withPgx(t)), newShop(t, withPq(t))} {
+		_, pool := s.visitors()
+		succeed(t, s.run("", func(ctx context.Context) error {
+			return inTurn(ctx, pool, []string{"SELECT 1"}, []string{"SET LOCAL app.tenant = 'red'"})
 		}))
 	}
 }
