@@ -6,6 +6,7 @@ import math
 import os
 from contextlib import nullcontext, suppress
 from contextvars import ContextVar
+from itertools import product
 from urllib.parse import urlsplit
 
 import pytest
@@ -111,7 +112,7 @@ def test_tasks_share_one_tenant(notes, driver, hook):
         ("orders", "SELECT 1", "SET ROLE pg_read_all_stats", "role is 'pg_read_all_stats', .* had the default"),
         ("orders", "SELECT tenants.become('red')", "SELECT 1", "shop.owner is 'red'"),
         ("orders", "SELECT ok FROM tenants.become('red') ok", "SELECT tenants.become('blue')", "shop.owner is 'red'"),
-        ("stock", "SET @tenant = 'red'", "SELECT @tenant := 'blue'", "@tenant is 'red'"),
+        ("stock", "SET @tenant = 'red'", "SELECT @tenant := 'blue'", "@tenant is 'blue', .* had 'red'"),
         ("stock", "USE other", "SELECT 1", "database is 'other' .* has the pool's default"),
     ],
 )
@@ -267,6 +268,97 @@ def test_a_hook_that_remembers_its_tenant_leaves_no_other_in_the_pool(notes):
             look()
         for tenant in ("red", "blue"):  # noqa: B007
             look()
+
+
+@pytest.mark.parametrize("way", ["cursor", "proxy", "with", "autocommit", "callproc"])
+def test_a_checkout_listener_may_set_and_a_reset_listener_reset_in_any_usual_way(notes, way):
+    engine, tenant = create_engine(url_for("psycopg2")), None
+
+    def choose(connection, _, proxy):
+        if tenant and way == "callproc":
+            connection.cursor().callproc("set_config", ["shop.owner", tenant, False])
+        elif tenant:
+            if way == "autocommit":
+                connection.autocommit = True
+            with connection if way == "with" else nullcontext():
+                (proxy if way == "proxy" else connection).cursor().execute("SET shop.owner = %s", [tenant])
+            if way == "autocommit":
+                connection.autocommit = False
+        if way not in ("with", "autocommit"):
+            connection.commit()
+
+    def reset(connection, *_):
+        connection.rollback()
+        connection.cursor().execute("RESET ALL")
+        connection.commit()
+
+    def visit(*tenants):
+        nonlocal tenant
+        with manage(Covenant(COORDINATOR, {"orders": engine})).transaction():
+            for tenant in tenants:
+                with Session(engine) as session:
+                    assert session.scalar(VISIBLE) == tenant
+
+    event.listen(engine, "checkout", choose)
+    event.listen(engine, "reset", reset)
+    visit("red", "red", "red")
+    for other in ("blue", None):
+        with refused():
+            visit("red", other)
+    engine.dispose()
+
+
+@pytest.mark.parametrize("value", ["CAST(:tenant AS text)", "(SELECT lower(:tenant))"])
+def test_a_tenant_may_be_computed(notes, value):
+    with application() as app, app.covenant.transaction(), Session(app.engines["orders"]) as session:
+        for _ in range(3):
+            session.execute(text(f"/* any */ SELECT set_config('shop.owner', {value}, true)"), {"tenant": "red"})
+            assert session.scalar(VISIBLE) == "red"
+            session.commit()
+
+
+def test_a_listener_that_notes_its_shard_in_info_stays_right():
+    engine = create_engine(url_for("pymysql"))
+
+    @event.listens_for(engine, "before_cursor_execute")
+    def choose(connection, cursor, *_):
+        if connection.info.get("shard", "stock") != (shard := connection.get_execution_options()["shard"]):
+            cursor.execute(f"USE {shard}")
+            connection.info["shard"] = shard
+
+    def visit(*shards):
+        for shard in shards:
+            with Session(engine.execution_options(shard=shard)) as session:
+                assert session.scalar(text("SELECT DATABASE()")) == shard
+                session.commit()
+
+    covenant = manage(Covenant(COORDINATOR, {"stock": engine}, keys_in="stock"))
+    for at, (warm, shard) in enumerate(product(["stock", "other"], repeat=2)):
+        for key in (None, f"key {at}"):
+            visit(warm)
+            with covenant.transaction(key=key):
+                visit(shard, shard)
+            visit(warm, shard)
+            with refused("database is"), covenant.transaction():
+                visit(warm, "other" if warm == "stock" else "stock")
+    engine.dispose()
+
+
+def test_a_listeners_setting_that_no_commit_has_kept_stays_out_of_the_pool():
+    with application() as app:
+        make = sessionmaker(app.engines["orders"])
+        event.listen(make, "after_begin", lambda _, __, on: on.exec_driver_sql("SET search_path = red"))
+        with app.covenant.transaction(), make() as session:
+            session.execute(text("SELECT 1"))
+        with Session(app.engines["orders"]) as session:
+            assert session.scalar(text("SELECT current_schema")) == "public"
+
+
+def test_djangos_copy_is_compared_too():
+    with refused("search_path is 'red'"), transaction.atomic("stock"):
+        with transaction.atomic():
+            on_default("SET LOCAL search_path = red")
+        connections["default"].cursor().copy("COPY public.item (id) FROM STDIN")
 
 
 def test_a_held_connection_keeps_its_lasting_setting_after_a_block(notes):

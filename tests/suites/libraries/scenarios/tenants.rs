@@ -138,7 +138,10 @@ pub(super) async fn other_settings_are_refused_with_both_values(stage: &mut Stag
             &[&[A], &[RED, PLAIN]],
             "app.tenant is 'red', but earlier work had the default",
         ),
-        (&[&[RED, A], &[LOOK]], "app.tenant is 'red'"),
+        (
+            &[&[RED, A], &[LOOK]],
+            "app.tenant is 'red' from other work, but this connection has the pool's default",
+        ),
         (
             &[&[RED, A], &[RED, LOOK, BLUE, LOOK]],
             "app.tenant is 'blue', but earlier work had 'red'",

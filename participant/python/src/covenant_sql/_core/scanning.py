@@ -18,7 +18,7 @@ _MYSQL_HIDDEN = re.compile(
 )
 _SET = re.compile(r"\s*(?:(?:re)?set|(use))\s+(local\s+|session\s+)?([\w.]*)")
 _SET_CONFIG = re.compile(r"\bset_config\s*\(\s*(?:'([\w.]+)'\s*[,:])?")
-_ONLY_SET_CONFIG = re.compile(r"\s*select(?:\s*(?:pg_catalog\.)?set_config\s*\((?:[^()]|\(\w+\)s)*\)(?:\s+as\s+\w+)?\s*,?)+")
+_ONLY_SET_CONFIG = re.compile(r"\s*select\s+(?:pg_catalog\.)?set_config\s*\((?!.*\b(?:select|from)\b)", re.DOTALL)
 _IS_LASTING = re.compile(r"[,>]\s*'?f(?:alse)?'?\s*\)")
 _ASSIGNED = re.compile(r"(?:^\s*set\s|,)\s*(?:session\s+|@@session\.|@@)?(time_zone|sql_mode|@\w+)\s*:?=")
 _ASSIGNED_BY_QUERY = re.compile(r"@\w+(?=\s*:=)|(?<=\binto\s)[@\w\s,]*@\w+")
@@ -75,7 +75,7 @@ def _scan(text: str, is_mysql: bool) -> Scan:
             savepoints.append((found[1], found[2]))
         elif not statement.lstrip().startswith("lock"):
             is_work = (_scan_mysql if is_mysql else _scan_postgres)(statement, sets)
-            sets_first, works = sets_first or (bool(sets) and not (works or is_work)), works or is_work
+            sets_first, works = sets_first or (bool(sets) and not works), works or is_work
             function = (
                 lower if re.match(r"\s*do\b", statement) else found[1] if (found := _CALL.match(statement)) else function
             )
@@ -92,7 +92,7 @@ def _scan_postgres(statement: str, sets: dict[str, bool]) -> bool:
         sets[_ALIASES.get(found[3], found[3])] = "local" in (found[2] or "")
     elif not re.match(r"\s*(?:create|alter|prepare)\b", statement):
         sets.update((name or "all", not _IS_LASTING.search(statement)) for name in _SET_CONFIG.findall(statement))
-    return not (found or _ONLY_SET_CONFIG.fullmatch(statement))
+    return not (found or _ONLY_SET_CONFIG.match(statement))
 
 
 def _scan_mysql(statement: str, sets: dict[str, bool]) -> bool:

@@ -45,7 +45,8 @@ _POSTGRES_CATALOG = (
 _POSTGRES_SETTERS = (
     "SELECT name, bool_and(is_lasting) FROM (WITH RECURSIVE setter (name, is_lasting) AS ("
     "SELECT lower(proname), prosrc !~* 'SET +LOCAL|, *(true|''t'') *[)]' "
-    f"FROM pg_proc WHERE oid >= 16384 AND prosrc ~* '{_SETS}' UNION SELECT lower(proname), is_lasting FROM pg_proc, setter "
+    f"FROM pg_proc WHERE oid >= 16384 AND prosrc ~* '{_SETS}' "
+    "AND pronamespace::regnamespace::text <> 'covenant_agent' UNION SELECT lower(proname), is_lasting FROM pg_proc, setter "
     "WHERE oid >= 16384 AND strpos(lower(prosrc), name || '(') > 0) TABLE setter) found GROUP BY 1"
 )
 """The functions that change settings, or call one that does."""
@@ -105,6 +106,7 @@ class Server:
         """`database` is the one that MySQL's connections select by default."""
         self.is_mysql, self.has_settings = is_mysql, has_settings
         self.variables: frozenset[str] = frozenset()
+        self.has_seen_change = False
         self._catalog_at = -math.inf
         self._setters: dict[str, bool] = {}
         """The functions that change settings, and whether they do so lastingly. An empty name stands for hidden ones."""
@@ -114,6 +116,7 @@ class Server:
     def scan(self, text: str, values: Any = None) -> Scan:
         """Reads a statement, and notes the variables that it names, because PostgreSQL does not list them."""
         found = scan(text, values, self.is_mysql) if self.has_settings else Scan()
+        self.has_seen_change = self.has_seen_change or bool(found.sets)
         if found.variables:
             self._add(found.variables)
         return found
@@ -126,9 +129,9 @@ class Server:
     def _knows_catalog(self) -> bool:
         return time.monotonic() <= self._catalog_at + CATALOG_S
 
-    def may_have_setters(self) -> bool:
-        """Whether a function may change a setting."""
-        return bool(self._setters) or not self._knows_catalog()
+    def may_set(self, function: str) -> bool:
+        """As `is_setter`, but also if the catalog has not been read lately."""
+        return self.is_setter(function) or not self._knows_catalog()
 
     def is_setter(self, function: str) -> bool:
         """Whether a function, or the text of a DO, may change a setting. It needs `read_catalog`."""

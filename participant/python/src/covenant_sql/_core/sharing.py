@@ -124,9 +124,11 @@ class Sharing:
         self._calls: set[object] = set()
         self._last_call, self._variables = "", self._server.variables
 
-    async def before(self, seat: Seat, text: str, values: Any, is_set_up: bool = False) -> list[Change]:
+    async def before(
+        self, seat: Seat, text: str, values: Any, is_set_up: bool = False, found: Scan | None = None
+    ) -> list[Change]:
         """Comes before each statement, and returns its changes."""
-        found, self._last = self._server.scan(text, values), tick()
+        found, self._last = found or self._server.scan(text, values), tick()
         for word, name in found.savepoints:
             self._follow(word, name, seat)
         if not ((found.sets or found.works) and self._branch.can_ask()):
@@ -307,10 +309,10 @@ class Sharing:
                 change = change.covered
             if not change or change.time < self._opened_at or change.seat is self.handle:
                 continue
-            is_left = change.seat.is_closed and change in change.seat.changes.get(name, ())
+            is_dropped = change not in change.seat.changes.get(name, ())
             if not self._lender.is_closed:
                 if name not in self._lender.wanted() and not (self._is_unread or change.seat is self._lender):
                     return True
-            elif not change.is_set_up and (has_failed or not is_left):
+            elif is_dropped or has_failed or not (change.is_set_up or change.seat.is_closed):
                 return True
         return False

@@ -244,6 +244,8 @@ def _before_copy(wrapper: Any, arguments: tuple[object, ...]) -> None:
             (branch := thread_tx.join(wrapper)).check()
             branch.expect(None)
             block(branch.make_ready())
+            with branch.used(branch.state.root):
+                block(wrapper.branch.lease.seats.before(wrapper.branch.lease.seat, "COPY", None))
     if stand_in := getattr(wrapper, "stand_in", None):
         stand_in.before_copy()
 

@@ -30,18 +30,16 @@ class Notes:
     def add(self, found: Scan) -> None:
         """Comes before each statement."""
         kinds = {"local" if is_local else "lasting" for name, is_local in found.sets.items() if about_tenants({name: None})}
-        if found.function:
+        if found.function and self._server.may_set(found.function):
             kinds = {"lasting" if self._server.is_mysql else "call"}
         self.kinds |= kinds
         self.unread |= kinds
 
     def before(self, branch: Branch, found: Scan) -> None:
         """Reads the settings before the work that follows a change, which takes the snapshot anyway."""
-        if self.unread == {"call"} and not self._server.may_have_setters():
-            self.unread.clear()
         if self.unread and found.works and not (found.sets or self._server.is_mysql) and branch.can_ask():
             self.known = about_tenants(block(branch.read_settings(self._server)))
-            self.unread = {"call"} if found.function else set()
+            self.unread = {"call"} if found.function and self._server.may_set(found.function) else set()
 
     def undone(self) -> None:
         """The settings may have changed without a statement of the application."""

@@ -120,7 +120,7 @@ class Checkout:
         own, self._own = self._own, None
         if own is not None:
             try:
-                self.seating.give_back(None)
+                self.seating.give_back(own if own.is_valid else None)
                 self.seating.release()
             finally:
                 own._close_special(transaction_reset=was_reset)

@@ -110,7 +110,7 @@ class Router(Checkout):
         self._writes = 0
         self._savepoints: dict[str, _Savepoint] = {}
         self._notes: dict[str, dict[Any, Any]] = {}
-        """Its `info` and `record_info`, if it could get no connection for them."""
+        """Its `info` and `record_info`, if it shares the connection of a branch."""
         self._joins = bool(user or self._given.manager)
         self._is_adopted = False
         self._peers: WeakSet[Router] | None = None
@@ -215,6 +215,7 @@ class Router(Checkout):
             assert self._branch and isinstance(self._branch.lease, PoolLease)
             return self._branch.lease.pooled, self._branch
         if not self._is_lent:
+            self._notes = {}
             self.seating.give_back(self._own)
         return self._checked_out(), None
 
@@ -396,16 +397,19 @@ class Router(Checkout):
             return getattr(self._own if self._is_closed else self._exposed(), name)
         # Listeners note in `info` what they have set on a connection.
         is_noted = name in ("info", "record_info")
-        if is_noted and (self._notes or self._needs_no_connection()):
-            return self._notes.setdefault(name, {})
+        if is_noted and (self._notes or (shared := self._shared_lease())):
+            self._notes = self._notes or {"info": shared.new_info(), "record_info": {}}
+            return self._notes[name]
+        self.seating.has_notes |= is_noted and self._given.server.has_seen_change
         is_own = self._is_configuring or (is_noted and self._own is not None)
         lease = self._branch.lease if self._branch and not is_own else None
         return getattr(lease.pooled if isinstance(lease, PoolLease) else self._checked_out(), name)
 
-    def _needs_no_connection(self) -> bool:
-        """Whether it would wait in a full pool, although its statements will run on a branch that is open."""
-        core = current_core(self.dialect) if self._own is None and not self._branch else None
-        return bool(core and name_in(core, self.dialect) in core.branches and not has_room(self._engine))
+    def _shared_lease(self) -> Any:
+        """The lease of an open branch that its statements will share, if it has no connection of its own."""
+        core = current_core(self.dialect) if self._own is None and not self.seating.seat.is_first else None
+        branch = core and core.branches.get(name_in(core, self.dialect))
+        return branch.lease if branch and isinstance(branch.lease, PoolLease) and branch.lease.seats else None
 
     def commit(self) -> None:
         """In a block, it only says that the work is meant to stay."""

@@ -57,6 +57,12 @@ class PoolLease(Lease):
 
     def opened(self, branch: Branch) -> None:
         self.seats, self._state = self.lender.sharing_for(branch), branch.state
+        self._infos = [dict(self.pooled.info)]
+
+    def new_info(self) -> dict[Any, Any]:
+        """The `info` for a connection that shares the branch. A listener may note there which tenant the session has."""
+        self._infos.append(dict(self._infos[0]))
+        return self._infos[-1]
 
     async def before(self, query: object, values: object) -> None:
         if self.seats:
@@ -81,9 +87,9 @@ class PoolLease(Lease):
         keeps_settings = self.seats and (self._state.outcome == COMMITTED or self.seats.handle.server.is_mysql)
         if self.seats and keeps_settings and self.seats.is_spoiled(bool(self._state.failure)):
             is_clean = False
-        if self.hooks and self.seats and self.seats.in_force and keeps_settings and is_clean:
-            # A listener may note there which tenant the connection has.
-            self.pooled.info.update(self.hooks.record.info)
+        if self.seats and self.seats.in_force and keeps_settings and is_clean:
+            for info in self._infos[1:]:
+                self.pooled.info.update(one for one in info.items() if one not in self._infos[0].items())
         elif self.hooks and not is_clean:
             with suppress(Exception):
                 self.hooks.check_in()

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable
+from contextlib import closing
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
@@ -20,7 +20,7 @@ from .._core.state import COMMITTED
 from .._drivers import PostgresDriver, Status
 from ._engines import GIVEN, scope_in, wait
 from ._lease import PoolLease
-from ._pool_hooks import Hooks, has_hooks, has_makers, has_room
+from ._pool_hooks import Hooks, Sender, has_hooks, has_makers, has_room
 
 BEGINNING: ContextVar[bool] = ContextVar("covenant_beginning", default=False)
 """SQLAlchemy is running the listeners for the begin of a session's transaction."""
@@ -35,6 +35,8 @@ class Seating:
         self.seat = Seat(self._server, self._repeat)
         self.is_beginning_again = False
         """The listeners for a begin are running in a transaction that goes on."""
+        self.has_notes = False
+        """A listener has used the `info` of its own connection, where it may have noted a tenant."""
         self._branch: Branch | None = None
         self._sharing: Sharing | None = None
         self._is_handle = self._has_run_hooks = self._was_exposed = False
@@ -109,7 +111,11 @@ class Seating:
         if not self._sharing:
             return
         self._sharing.is_alone = is_alone
-        if own is not None and not is_first and (self._was_exposed or self.is_hooked() or has_makers(self._engine)):
+        if (
+            own is not None
+            and not is_first
+            and (self._was_exposed or self.has_notes or self.is_hooked() or has_makers(self._engine))
+        ):
             self.seat.origin = lambda: self._in_greenlet(self._read, own)
         elif own is None and not (is_first or self._has_run_hooks):
             self.check_out(branch)
@@ -132,22 +138,12 @@ class Seating:
             self.seat.origin = lambda: self._in_greenlet(self._read, self._spare)
             return
 
-        @contextmanager
-        def sending(statement: Any, values: Any) -> Iterator[None]:
-            # A ping needs no tenant.
-            if (found := self._server.scan(text := branch.driver.text_of(statement), values)).sets or found.function:
-                for change in wait(branch.is_async, lambda _: sharing.before(self.seat, text, values, is_set_up=True)):
-                    change.is_hooked = True
-            wait(branch.is_async, lambda _: branch.before(statement, values))
-            yield
-            branch.after()
-
         with lease.in_turn(), branch.used(scope_in(branch.state)):
             if branch.can_ask():
                 wait(branch.is_async, lambda _: sharing.keep_first())
                 self.seat.is_first = False
-                lease.hooks = lease.hooks or Hooks(self._engine, lease.pooled)
-                lease.hooks.check_out(sending, lambda keep: sharing.end(self.seat, keep))
+                lease.hooks = lease.hooks or Hooks(self._engine, lease.pooled, lease.new_info())
+                lease.hooks.check_out(Sender(branch, sharing, self.seat))
 
     def sit(self, branch: Branch, statement: object, values: object) -> None:
         """Comes before a statement, whose sender has the turn."""
@@ -231,7 +227,7 @@ class Seating:
         self.seat.origin, self._has_run_hooks = None, False
         self._close_spare()
         self.seat.end(keep=branch.state.outcome == COMMITTED)
-        if own is not None and not self.seat.is_closed and (lacking := self.seat.lacking(self._on_own)):
+        if own is not None and not (ended and self.seat.is_closed) and (lacking := self.seat.lacking(self._on_own)):
             for change in lacking:
                 _repeat(change, own)
             own.commit()

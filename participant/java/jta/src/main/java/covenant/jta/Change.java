@@ -1,5 +1,6 @@
 package covenant.jta;
 
+import java.util.Map;
 import java.util.concurrent.atomic.AtomicLong;
 
 /** What one statement has done to one setting. */
@@ -18,11 +19,11 @@ final class Change {
 
   long time = tick();
 
-  /** What its seat had before, or null. */
-  Change earlier;
-
   /** What the session had before, or null. */
   Change covered;
+
+  /** This change or an earlier one, if that holds for all seats. Else null. */
+  Change common;
 
   /** It preceded the first work of its seat, so nobody would make it again after an abort. */
   boolean isSetUp;
@@ -31,7 +32,6 @@ final class Change {
   boolean isHooked;
 
   boolean hasEnded;
-  boolean isDropped;
 
   private final Settings settings;
   private final boolean isLocal;
@@ -50,31 +50,37 @@ final class Change {
     return CLOCK.incrementAndGet();
   }
 
-  /** The function in the name of a change, or null. */
-  static String functionOf(String name) {
-    return name.endsWith(CALL) ? name.substring(0, name.length() - CALL.length()) : null;
+  boolean isCall() {
+    return name.endsWith(CALL);
   }
 
-  /** Whether it may have changed any setting. */
-  boolean isOpaque() {
-    return name.equals(Scan.ANY) || name.endsWith(CALL);
+  private String function() {
+    return name.substring(0, name.length() - CALL.length());
+  }
+
+  /** False for the call of a function that is not known to set anything. */
+  boolean isReal() {
+    return !isCall() || settings.isSetter(function());
   }
 
   boolean isLasting() {
-    return name.endsWith(CALL) ? settings.isLasting(functionOf(name)) : !isLocal;
+    return isCall() ? settings.isLasting(function()) : !isLocal;
   }
 
   /** Whether its statement may be sent again. */
   boolean canRepeat() {
-    return name.endsWith(CALL) ? isLasting() : key == sent;
+    return key == sent && (!isCall() || isLasting());
   }
 
-  /** This change, or else the newest earlier one that its seat still counts on, or null. */
-  Change kept() {
-    Change change = this;
-    while (change != null && (change.isDropped || (change.hasEnded && !change.isLasting()))) {
-      change = change.earlier;
+  /** The change of this setting that holds for all seats, because JTA has one session. Or null. */
+  Change forAll() {
+    while (common != null && common.hasEnded) {
+      common = common.covered == null ? null : common.covered.common;
     }
-    return change;
+    return common;
+  }
+
+  boolean isIn(Map<String, Change> inForce) {
+    return inForce.containsKey(name) && inForce.get(name).key.equals(key);
   }
 }

@@ -115,7 +115,8 @@ final class GuardedCall {
         pass();
         branch.savepoints.rolledBackTo((Savepoint) arguments[0]);
         branch.sharing.undo(
-            Savepoints.key((Savepoint) arguments[0]), one -> one.seat == guard.handle.seat);
+            Savepoints.key((Savepoint) arguments[0]),
+            one -> one.seat == guard.handle.seat && !one.isSetUp);
         branch.announceAgain();
       }
       case "setAutoCommit" -> {

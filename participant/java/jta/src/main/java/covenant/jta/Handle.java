@@ -7,7 +7,6 @@ import java.sql.SQLException;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.locks.ReentrantLock;
 
@@ -130,10 +129,7 @@ final class Handle {
       source.learnProduct(own);
       Settings settings = source.settings;
       if (settings != null) {
-        for (Change change : seat.changesOf(settings.scan(sent), sent, settings)) {
-          seat.record(change);
-          onOwn.put(change.name, change);
-        }
+        seat.record(settings.scan(sent), sent, settings).forEach(one -> onOwn.put(one.name, one));
         if (own.getAutoCommit() || settings.isMysql) {
           ended(true);
         }
@@ -143,9 +139,9 @@ final class Handle {
 
   private void ended(boolean keep) {
     if (!onOwn.isEmpty()) {
+      boolean hasAll = seat.lacking(onOwn).isEmpty();
       seat.end(keep);
-      onOwn.replaceAll((name, change) -> change.kept());
-      onOwn.values().removeIf(Objects::isNull);
+      onOwn = hasAll ? seat.wanted() : new HashMap<>();
     }
   }
 

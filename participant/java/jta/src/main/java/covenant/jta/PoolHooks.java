@@ -6,7 +6,6 @@ import covenant.jta.SettingsHook.Checkout;
 import covenant.jta.SettingsHook.Code;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.util.HashMap;
 import java.util.Map;
 import java.util.Set;
 
@@ -82,16 +81,12 @@ final class PoolHooks {
     if (code() == Code.NONE || code() == Code.UNSEEN || !session.isWrapperFor(Recorder.class)) {
       return Map.of();
     }
-    Map<String, Change> changes = new HashMap<>();
     Seat hook = new Seat();
     hook.isBeingSetUp = true;
     for (Sent sent : session.unwrap(Recorder.class).sent) {
-      for (Change change : hook.changesOf(source.settings.scan(sent), sent, source.settings)) {
-        change.time = 0;
-        changes.put(change.name, change);
-      }
+      hook.record(source.settings.scan(sent), sent, source.settings).forEach(one -> one.time = 0);
     }
-    return changes;
+    return hook.wanted();
   }
 
   /** Sets up a connection whose branch had a session already. {@code own} may be null. */
@@ -104,8 +99,7 @@ final class PoolHooks {
     } else if (code() != Code.UNSEEN) {
       runOnBranch(handle);
     } else {
-      Map<String, String> found =
-          Boolean.FALSE.equals(framework().hasRoom(source.pool())) ? null : ofAnother();
+      Map<String, String> found = framework().isFull(source.pool()) ? null : ofAnother();
       if (found == null) {
         String cure =
             "give the pool room, choose tenants in a DelegatingDataSource, or if it sets the same for all, name %s in"
@@ -167,14 +161,6 @@ final class PoolHooks {
     } catch (SQLException | RuntimeException e) {
       Background.LOG.log(DEBUG, "a DataSource has used its connection after the transaction", e);
     }
-  }
-
-  /** The settings of the pool's other connections, or null if it cannot tell at once. */
-  Map<String, String> ask() {
-    // The application's code might choose another tenant by now.
-    return code() == Code.NONE && Boolean.TRUE.equals(framework().hasRoom(source.pool()))
-        ? ofAnother()
-        : null;
   }
 
   private Map<String, String> ofAnother() {

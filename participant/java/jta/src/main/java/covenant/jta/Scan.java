@@ -1,11 +1,12 @@
 package covenant.jta;
 
+import static java.util.regex.Pattern.compile;
+
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
-import java.util.Set;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
@@ -14,77 +15,79 @@ import java.util.regex.Pattern;
  * from the server.
  */
 final class Scan {
-  /** Whether a statement depends on the settings, and on those from before or after its own. */
-  enum Work {
-    NONE,
-    BEFORE,
-    AFTER
-  }
-
   /** Stands for settings whose names are not known. */
-  static final String ANY = "*";
+  static final String ALL = "all";
 
   /** The library sets the first four, and the driver the last. */
   static final String NOT_COMPARED =
       "(?:lock|statement|idle_in_transaction_session)_timeout|application_name|client_encoding";
 
-  static final Pattern USER_VARIABLE = Pattern.compile("(?<![@\\w])@\\w{1,64}\\b");
-  static final Scan PLAIN = new Scan(Work.AFTER);
+  static final Pattern USER_VARIABLE = compile("(?<![@\\w])(@\\w{1,64})\\b");
+  static final Scan PLAIN = new Scan();
 
-  private static final Set<String> COMMANDS =
-      Set.of("SET", "RESET", "USE", "SAVEPOINT", "ROLLBACK", "RELEASE", "LOCK", "SHOW", "DO");
-  private static final Pattern CALL =
-      Pattern.compile(
-          "(?i)\\s*+(?:(?:[{][\\s?=]*+)?CALL\\s++|SELECT\\s++(?:[\\w*]++\\s++FROM\\s++)?)"
-              + "(?!pg_|current_|(?:set_config|count|min|max|sum|avg|coalesce|exists|now|nextval)\\b)"
-              + "(?:[\\w\"`]++[.])?[\"`]?(\\w++)[\"`]?\\s*+[(]");
-  private static final String QUOTED = "(?s)(--[^\\n]*+|/\\*.*?\\*/)|%s'(?:[^'\\\\]++|\\\\.)*+'|";
-  private static final Pattern POSTGRES_TOKEN =
-      Pattern.compile(
-          QUOTED.formatted("e")
-              + "'[^']*+'|(\\$\\w*+\\$).*?\\2|(?:[\\w.]++|\"[^\"]*+\")++|\\?\\?|\\S");
-  private static final Pattern MYSQL_TOKEN =
-      Pattern.compile(QUOTED.formatted("") + "\"[^\"]*+\"|[\\w.@]++|:=|\\S");
+  private static final String BLANK = "(?:\\s|/\\*.*?\\*/|--[^\\n]*+)*+";
+  private static final String CALLS =
+      "(?:(?:[{][\\s?=]*+(?:'null'\\s*+=\\s*+)?)?call\\s++|select\\s++(?:[\\w*]++\\s++from\\s++)?)(?:[\\w\"`]++[.])?[\"`]?"
+          + "(?!pg_|current_|(?:set_config|count|min|max|sum|avg|coalesce|exists|now|nextval)\\b)"
+          + "(\\w++)[\"`]?\\s*+[(]";
+  private static final Pattern NOT_PLAIN =
+      compile(
+          "(?is)"
+              + BLANK
+              + "(?:(?:(?:re)?set|use|savepoint|rollback|release|lock|show|do)\\b|"
+              + CALLS
+              + ")");
+  private static final Pattern CALL = compile("\\s*+" + CALLS);
+  private static final String QUOTED =
+      "(?s)--[^\\n]*+|/\\*.*?\\*/|('[\\w.]*+')(?!')|(\\?\\??)|%s'(?:[^'\\\\]++|\\\\.)*+'|";
+  private static final Pattern HIDDEN =
+      compile(QUOTED.formatted("e") + "'[^']*+'|(\\$\\w*+\\$).*?\\3|\"");
+  private static final Pattern MYSQL_HIDDEN = compile(QUOTED.formatted("") + "\"[^\"]*+\"|`");
+  private static final Pattern SET =
+      compile("\\s*(?:(?:re)?set|(use))\\s+(local\\s+|session\\s+)?([\\w.]*)");
+  private static final Pattern SET_CONFIG =
+      compile("\\bset_config\\s*\\(\\s*(?:'([\\w.]+)'\\s*[,:])?");
+  private static final Pattern ONLY_SET_CONFIG =
+      compile("(?s)\\s*select\\s+(?:pg_catalog\\.)?set_config\\s*\\((?!.*\\b(?:select|from)\\b)");
+  private static final Pattern IS_LASTING = compile("[,>]\\s*'?f(?:alse)?'?\\s*\\)");
+  private static final Pattern ASSIGNED =
+      compile(
+          "(?:^\\s*set\\s|,)\\s*(?:session\\s+|@@session\\.|@@)?(time_zone|sql_mode|@\\w+)\\s*:?=");
+  private static final Pattern ASSIGNED_BY_QUERY =
+      compile("(@\\w+(?=\\s*:=)|(?<=\\binto\\s)\\s*@[@\\w\\s,]*)");
+  private static final Pattern NOT_CONSTANT = compile("=[^,]*@|\\(");
+  private static final Pattern SAVEPOINT =
+      compile("(?s)\\s*(savepoint|release|rollback)\\b.*?(\\w+)\\s*");
+  private static final Pattern NAMED =
+      compile(
+          "(?:(?:current_setting|set_config)\\s*\\(\\s*'|\\b(?:show|set(?:\\s+local|\\s+session)?)\\s+)"
+              + "([a-z_]\\w*(?:\\.[a-z_]\\w*)+)");
   private static final Pattern NO_SETTING =
-      Pattern.compile(
+      compile(
           "transaction\\w*|constraints|characteristics|session|names|xml|seed|covenant\\..*|"
               + NOT_COMPARED);
-  private static final Pattern VARIABLE = Pattern.compile("[a-z_]\\w*(?:\\.[a-z_]\\w*)+");
-  private static final Pattern ONLY_SET_CONFIG =
-      Pattern.compile(
-          "select (?:(?:pg_catalog\\.)?set_config \\([^()]*+\\)(?: as \\w+)?(?: , |$))+");
-  private static final Pattern MYSQL_NAME =
-      Pattern.compile("(?:@@(?:session\\.|local\\.)?)?(time_zone|sql_mode|@\\w{1,64})");
   private static final Pattern ABOUT_LAST_STATEMENT =
-      Pattern.compile("row_count|found_rows|@@.*(?:warning|error)_count");
+      compile("^\\s*set\\s+statement\\b|\\b(?:row_count|found_rows|warning_count|error_count)\\b");
   private static final Map<String, String> ALIASES =
-      Map.of("schema", "search_path", "time", "timezone", "authorization", "role", "all", ANY);
-
-  Work work;
+      Map.of("schema", "search_path", "time", "timezone", "authorization", "role");
 
   /** Each name, and whether the setting is local. */
   final Map<String, Boolean> sets = new LinkedHashMap<>();
 
-  /** The variables that it names. */
-  final List<String> variables = new ArrayList<>();
+  /** The first word and the name of each statement about a savepoint. */
+  final List<Map.Entry<String, String>> savepoints = new ArrayList<>();
 
-  /** What it calls, in lower case, or null. Only the catalog tells whether that sets anything. */
+  List<String> variables = List.of();
+
+  /** It does more than give settings constant values, so it depends on them. */
+  boolean works = true;
+
+  boolean setsFirst;
+
+  /** What it calls, or null. Only the catalog tells whether that sets anything. */
   String function;
 
-  /** The savepoint that it sets or rolls back to, or null. */
-  String savepoint;
-
-  boolean rollsBack;
-
-  private final List<String> words = new ArrayList<>();
-
-  private Scan(Work work) {
-    this.work = work;
-  }
-
-  boolean maySet() {
-    return function != null || !sets.isEmpty();
-  }
+  private Scan() {}
 
   /** A quick test that rules out most texts. */
   static boolean isPlain(String sql) {
@@ -97,126 +100,88 @@ final class Scan {
     }
     return (end < 0 || end == sql.length() - 1)
         && sql.indexOf('@') < 0
-        && !COMMANDS.contains(new SqlText(sql, SqlText.Dialect.STANDARD).firstWord())
-        && !CALL.matcher(sql).lookingAt();
+        && !NOT_PLAIN.matcher(sql).lookingAt();
   }
 
   static Scan of(Sent sent, boolean isMysql) {
-    Scan scan = new Scan(Work.NONE);
+    Scan scan = new Scan();
+    scan.works = false;
     if (sent.isSetter()) {
-      if (sent.text().equals(isMysql ? "setCatalog" : "setSchema")) {
+      // MySQL's drivers can be told to take either for the database.
+      if (isMysql || sent.text().equals("setSchema")) {
         scan.sets.put(isMysql ? "database" : "search_path", false);
       }
       return scan;
     }
     String lower = sent.text().toLowerCase(Locale.ROOT);
-    Matcher token = (isMysql ? MYSQL_TOKEN : POSTGRES_TOKEN).matcher(lower + "\n;");
-    for (int parameter = 0; token.find(); ) {
-      String word = token.group();
-      if (word.equals(";") && !scan.words.isEmpty()) {
-        scan.readStatement(isMysql, lower);
-        scan.words.clear();
-      } else if (word.equals("?")) {
-        scan.words.add(("'" + sent.values().get(++parameter) + "'").toLowerCase(Locale.ROOT));
-      } else if (token.group(1) == null && !word.equals(";")) {
-        scan.words.add(word.replace("\"", ""));
+    int[] parameters = {0};
+    String bare =
+        (isMysql ? MYSQL_HIDDEN : HIDDEN)
+            .matcher(lower)
+            .replaceAll(found -> {
+              if ("?".equals(found.group(2))) {
+                String value = String.valueOf(sent.values().get(++parameters[0]));
+                return value.matches("[\\w.]*") ? "'" + value.toLowerCase(Locale.ROOT) + "'" : "''";
+              }
+              return found.group(1) != null
+                  ? found.group(1)
+                  : found.group().length() > 1 ? " " : "";
+            });
+    for (String statement : bare.split(";")) {
+      Matcher savepoint = SAVEPOINT.matcher(statement);
+      if (savepoint.matches()) {
+        scan.savepoints.add(Map.entry(savepoint.group(1), savepoint.group(2)));
+      } else if (!statement.isBlank() && !statement.strip().startsWith("lock")) {
+        boolean isWork = isMysql ? scan.readMysql(statement) : scan.readPostgres(statement);
+        scan.setsFirst |= !scan.sets.isEmpty() && !scan.works;
+        scan.works |= isWork;
+        Matcher call = CALL.matcher(statement);
+        scan.function =
+            statement.strip().matches("(?s)do\\b.*")
+                ? lower
+                : call.lookingAt() ? call.group(1) : scan.function;
       }
     }
-    Matcher call = CALL.matcher(lower);
-    if (scan.sets.isEmpty() && call.lookingAt()) {
-      scan.function = call.group(1);
-    }
+    scan.variables =
+        all(isMysql ? USER_VARIABLE : NAMED, lower.equals(scan.function) ? lower : bare);
     scan.sets.keySet().removeIf(NO_SETTING.asMatchPredicate());
     return scan;
   }
 
-  private String word(int at) {
-    return at >= 0 && at < words.size() ? words.get(at) : "";
-  }
-
-  private void readStatement(boolean isMysql, String text) {
-    Work ofThis = sets.isEmpty() ? Work.BEFORE : Work.AFTER;
-    boolean works =
-        switch (word(0)) {
-          case "savepoint", "rollback" -> {
-            savepoint = isMysql ? null : word(words.size() - 1);
-            rollsBack = word(0).equals("rollback");
-            yield false;
-          }
-          case "release", "lock" -> false;
-          default -> isMysql ? readMysql() : readPostgres(text);
-        };
-    work = works && work == Work.NONE ? ofThis : work;
+  static List<String> all(Pattern pattern, String text) {
+    return pattern.matcher(text).results().map(found -> found.group(1)).toList();
   }
 
   /** Returns whether the statement does more than give settings constant values. */
-  private boolean readMysql() {
-    words.stream().filter(USER_VARIABLE.asMatchPredicate()).forEach(variables::add);
-    boolean isSet = word(0).equals("set");
-    if (word(0).equals("use") || (isSet && word(1).equals("role"))) {
-      sets.put(isSet ? "role" : "database", false);
+  private boolean readPostgres(String statement) {
+    Matcher set = SET.matcher(statement);
+    if (set.lookingAt()) {
+      sets.put(
+          ALIASES.getOrDefault(set.group(3), set.group(3)),
+          String.valueOf(set.group(2)).startsWith("local"));
       return false;
     }
-    // A reading before such a statement would change its result.
-    if (word(1).equals("statement")
-        || words.stream().anyMatch(ABOUT_LAST_STATEMENT.asMatchPredicate())) {
-      return true;
+    if (!statement.strip().matches("(?s)(create|alter|prepare)\\b.*")) {
+      boolean isLocal = !IS_LASTING.matcher(statement).find();
+      all(SET_CONFIG, statement).forEach(name -> sets.put(name == null ? ALL : name, isLocal));
     }
-    boolean works = !isSet;
-    for (int at = 1; at < words.size(); at++) {
-      Matcher name = MYSQL_NAME.matcher(word(at));
-      boolean isAssigned =
+    return !ONLY_SET_CONFIG.matcher(statement).lookingAt();
+  }
+
+  /** As {@link #readPostgres}. */
+  private boolean readMysql(String statement) {
+    Matcher set = SET.matcher(statement);
+    boolean isSet = set.lookingAt();
+    if (isSet && (set.group(1) != null || set.group(3).equals("role"))) {
+      sets.put(set.group(1) != null ? "database" : "role", false);
+    } else if (!ABOUT_LAST_STATEMENT.matcher(statement).find()) {
+      // A reading before such a statement would change its result.
+      var names =
           isSet
-              ? word(at + 1).endsWith("=") && word(at - 1).matches("set|session|local|,")
-              : word(at + 1).equals(":=")
-                  || words.subList(0, at).contains("into") && !word(0).equals("insert");
-      if (isAssigned && name.matches()) {
-        sets.put(name.group(1), false);
-      }
-      works |= word(at).equals("(") || (word(at).startsWith("@") && !isAssigned);
+              ? all(ASSIGNED, statement)
+              : all(USER_VARIABLE, all(ASSIGNED_BY_QUERY, statement).toString());
+      names.forEach(name -> sets.put(name, false));
     }
-    return works;
-  }
-
-  /** As {@link #readMysql}. */
-  private boolean readPostgres(String text) {
-    if (word(0).matches("(re)?set")) {
-      boolean isLocal = word(1).equals("local");
-      String name = word(isLocal || word(1).equals("session") ? 2 : 1);
-      sets.put(ALIASES.getOrDefault(name, name), isLocal);
-      addVariable(name);
-      return false;
-    }
-    function = word(0).equals("do") ? text : function;
-    for (int at = 0; at < words.size(); at++) {
-      String name = word(at).equals("show") ? word(at + 1) : word(at + 2).replace("'", "");
-      if (word(at).matches("show|(pg_catalog\\.)?(set_config|current_setting)")) {
-        addVariable(name);
-      }
-      if (word(at).endsWith("set_config") && !word(0).matches("create|alter|prepare")) {
-        boolean isNamed = word(at + 2).matches("'[\\w.]+'") && word(at + 3).matches("[,:]");
-        sets.put(isNamed ? name : ANY, !lastArgument(at + 2).matches("false|'(f|false|off|0)'"));
-      }
-    }
-    return !ONLY_SET_CONFIG.matcher(String.join(" ", words)).matches();
-  }
-
-  private void addVariable(String name) {
-    if (VARIABLE.matcher(name).matches()) {
-      variables.add(name);
-    }
-  }
-
-  private String lastArgument(int first) {
-    int last = first;
-    for (int at = first, depth = 0; at < words.size() && depth >= 0; at++) {
-      switch (word(at)) {
-        case "(" -> depth++;
-        case ")" -> depth--;
-        case ",", ">" -> last = depth == 0 ? at + 1 : last;
-        default -> {}
-      }
-    }
-    return word(last);
+    return !isSet || NOT_CONSTANT.matcher(statement).find();
   }
 }

@@ -7,7 +7,6 @@ import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 
 /** One connection of the application, with the settings that it would have without Covenant. */
 final class Seat {
@@ -39,7 +38,7 @@ final class Seat {
   /** Null unless hooks that nobody has seen may have set it up otherwise than that branch. */
   volatile Origin origin;
 
-  private final Map<String, Change> changes = new HashMap<>();
+  private final Map<String, List<Change>> changes = new HashMap<>();
 
   /** Whether a connection of a framework is this one, behind whatever proxies. */
   boolean isBehind(Connection outer) {
@@ -50,44 +49,52 @@ final class Seat {
     }
   }
 
-  /** The changes that a statement would make. */
-  List<Change> changesOf(Scan scan, Sent sent, Settings settings) {
-    Object key = scan.work == Scan.Work.NONE || scan.function != null ? sent : new Object();
+  /** Notes what a statement sets. */
+  synchronized List<Change> record(Scan scan, Sent sent, Settings settings) {
+    Object key = scan.works && !scan.sets.isEmpty() ? new Object() : sent;
+    Map<String, Boolean> sets = new HashMap<>(scan.sets);
+    if (scan.function != null) {
+      sets.put(scan.function + Change.CALL, false);
+    }
     List<Change> made = new ArrayList<>();
-    (scan.function == null ? scan.sets : Map.of(scan.function + Change.CALL, false))
-        .forEach((name, isLocal) -> made.add(new Change(name, isLocal, this, sent, key, settings)));
+    sets.forEach((name, isLocal) -> made.add(new Change(name, isLocal, this, sent, key, settings)));
     for (Change change : made) {
       change.isHooked = isBeingSetUp;
       change.isSetUp = isBeingSetUp || (!hasWorked && change.isLasting());
+      changes.computeIfAbsent(change.name, name -> new ArrayList<>()).add(change);
+      if (change.name.matches("search_path|database") && change.isLasting()) {
+        hasSchemaBySql = !sent.isSetter();
+      }
     }
     return made;
   }
 
-  synchronized void record(Change change) {
-    Change last = changes.put(change.name, change);
-    change.earlier = last == null ? null : last.kept();
-    if (change.name.matches("search_path|database") && change.isLasting()) {
-      hasSchemaBySql = !change.sent.isSetter();
-    }
-  }
-
   synchronized Map<String, Change> wanted() {
     Map<String, Change> wanted = new HashMap<>();
-    changes.forEach((name, last) -> wanted.compute(name, (same, none) -> last.kept()));
+    changes.forEach((name, made) -> {
+      for (int at = made.size() - 1; at >= 0 && !wanted.containsKey(name); at--) {
+        if (made.get(at).isLasting() || !made.get(at).hasEnded) {
+          wanted.put(name, made.get(at));
+        }
+      }
+    });
     return wanted;
+  }
+
+  /** Forgets a change that the application expects to be gone. */
+  synchronized void drop(Change change) {
+    List<Change> made = changes.getOrDefault(change.name, List.of());
+    if (made.lastIndexOf(change) >= 0) {
+      made.remove(made.lastIndexOf(change));
+    }
   }
 
   /** Follows the end of a transaction on a session that it has to itself. */
   synchronized void end(boolean keep) {
-    for (Change last : changes.values()) {
-      Change change = last;
-      for (; change != null && !change.hasEnded; change = change.earlier) {
-        change.hasEnded = true;
-        change.isDropped |= !keep;
-      }
-      if (change != null && !change.isDropped && change.isLasting()) {
-        change.earlier = null;
-      }
+    for (List<Change> made : changes.values()) {
+      made.removeIf(one -> !one.isLasting() || !(keep || one.hasEnded));
+      made.subList(0, Math.max(0, made.size() - 1)).clear();
+      made.forEach(one -> one.hasEnded = true);
     }
   }
 
@@ -96,12 +103,8 @@ final class Seat {
     return changes.isEmpty()
         ? List.of()
         : wanted().values().stream()
-            .filter(one -> one.canRepeat() && !Objects.equals(key(inForce, one.name), one.key))
+            .filter(one -> one.canRepeat() && !one.isIn(inForce))
             .sorted(Comparator.comparingLong(one -> one.time))
             .toList();
-  }
-
-  static Object key(Map<String, Change> changes, String name) {
-    return changes.containsKey(name) ? changes.get(name).key : null;
   }
 }

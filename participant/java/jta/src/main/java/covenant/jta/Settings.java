@@ -14,7 +14,6 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.TreeSet;
-import java.util.regex.MatchResult;
 import java.util.regex.Pattern;
 
 /**
@@ -61,7 +60,8 @@ final class Settings {
       """
       WITH RECURSIVE setter (name, is_lasting) AS (
       SELECT lower(proname), prosrc !~* 'SET +LOCAL|, *(true|''t'') *[)]' FROM pg_proc
-      WHERE oid >= 16384 AND prosrc ~* '%s' UNION SELECT lower(proname), is_lasting FROM pg_proc, setter
+      WHERE oid >= 16384 AND prosrc ~* '%s' AND pronamespace::regnamespace::text <> 'covenant_agent'
+      UNION SELECT lower(proname), is_lasting FROM pg_proc, setter
       WHERE oid >= 16384 AND strpos(lower(prosrc), name || '(') > 0)
       SELECT name, bool_and(is_lasting)::text FROM setter GROUP BY 1\
       """
@@ -71,7 +71,7 @@ final class Settings {
       """
       SELECT lower(name), setting FROM pg_settings WHERE source = 'session'
       AND name !~ '^(transaction_.*|extra_float_digits|%s)$|[.]'
-      UNION ALL SELECT 'role', nullif(current_user, session_user)::text
+      UNION ALL SELECT 'role', nullif(current_user, session_user)::text UNION ALL SELECT 'login', session_user::text
       UNION ALL SELECT name, nullif(current_setting(name, true), '') FROM unnest('{%%s}'::text[]) name\
       """
           .formatted(Scan.NOT_COMPARED);
@@ -86,6 +86,7 @@ final class Settings {
   private static final Map<String, String> MYSQL_SETTINGS =
       Map.of(
           "database", "DATABASE()",
+          "login", "CURRENT_USER()",
           "role", "NULLIF(CURRENT_ROLE(), 'NONE')",
           "time_zone", "NULLIF(@@session.time_zone, @@global.time_zone)",
           "sql_mode", "NULLIF(@@session.sql_mode, @@global.sql_mode)");
@@ -122,10 +123,6 @@ final class Settings {
     }
   }
 
-  boolean mayHaveSetters() {
-    return setters == null || !setters.isEmpty();
-  }
-
   /** Whether a function, or the text of a DO, may change a setting, as far as that is known. */
   boolean isSetter(String function) {
     Map<String, String> known = setters == null ? Map.of() : setters;
@@ -149,7 +146,7 @@ final class Settings {
       pairs(connection, MYSQL_CATALOG)
           .forEach((name, text) -> {
             String body = String.valueOf(text).toLowerCase(Locale.ROOT);
-            add(Scan.USER_VARIABLE.matcher(body).results().map(MatchResult::group).toList());
+            add(Scan.all(Scan.USER_VARIABLE, body));
             if (MYSQL_SETS.matcher(body).find()) {
               found.put(name.toLowerCase(Locale.ROOT), "true");
             }

@@ -74,9 +74,9 @@ public interface SettingsHook {
     return isPool(ownerOfCheckout(pool)) ? Code.NONE : Code.UNSEEN;
   }
 
-  /** Whether a pool has a further connection without a wait, or null if that is not known. */
-  default Boolean hasRoom(DataSource pool) {
-    return null;
+  /** Whether a further connection is known to need a wait. */
+  default boolean isFull(DataSource pool) {
+    return false;
   }
 
   /** Whether the framework has bound a connection to this thread for any code to use. */

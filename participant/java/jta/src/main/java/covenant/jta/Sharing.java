@@ -1,20 +1,17 @@
 package covenant.jta;
 
-import static covenant.jta.Seat.key;
 import static covenant.jta.Settings.difference;
 import static covenant.jta.Settings.is;
 import static covenant.jta.Settings.shown;
 
-import covenant.jta.Scan.Work;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
-import java.util.TreeSet;
-import java.util.WeakHashMap;
 import java.util.function.Consumer;
 import java.util.function.Predicate;
 
@@ -42,9 +39,6 @@ final class Sharing {
   /** What the DataSource has set on the branch's connection. Null before the first statement. */
   private Map<String, Change> checkout;
 
-  /** The changes that hold for all seats, because the transaction has no other session in JTA. */
-  private final Map<String, Change> common = new HashMap<>();
-
   /** The seat for which the branch's connection was taken, or null. */
   Seat first;
 
@@ -56,7 +50,7 @@ final class Sharing {
 
   private Seat current;
   private boolean hasHandedOver;
-  private boolean hasSeveralSeats;
+  private boolean hasOthers;
   private final long openedAt = Change.tick();
   private long turn = openedAt;
   private long last = openedAt;
@@ -79,9 +73,10 @@ final class Sharing {
   private boolean hasUnreadEnd;
   private boolean isDue;
 
-  /** What each seat wanted when it last worked. For those names, {@link #worked} is enough. */
-  private final Map<Seat, Map<String, Change>> checked = new WeakHashMap<>(2);
+  /** The keys that were in force during work with those settings. */
+  private final Set<Object> good = new HashSet<>();
 
+  private final Set<Sent> calls = new HashSet<>();
   private final Map<Object, Long> savepoints = new HashMap<>();
   private String lastCall;
   private Set<String> variables;
@@ -116,49 +111,48 @@ final class Sharing {
 
   private void before(Handle handle, Scan scan, Sent sent) throws SQLException {
     Seat seat = handle.seat;
-    if (scan.savepoint != null && scan.rollsBack) {
-      undo(scan.savepoint, change -> change.seat == seat);
-    } else if (scan.savepoint != null) {
-      savepoint(scan.savepoint);
+    for (var one : scan.savepoints) {
+      if (one.getKey().equals("savepoint")) {
+        savepoint(one.getValue());
+      } else if (one.getKey().equals("rollback")) {
+        undo(one.getValue(), change -> change.seat == seat && !change.isSetUp);
+      }
     }
     // A hook's ping needs no tenant.
-    if (!scan.maySet() && (scan.work == Work.NONE || seat.isBeingSetUp)) {
+    if (scan.sets.isEmpty() && scan.function == null && (!scan.works || seat.isBeingSetUp)) {
       return;
     }
-    handOver(seat);
-    learnVariables();
-    if (lastCall != null && hasHandedOver && isSetter(lastCall + Change.CALL)) {
-      // No reading preceded it, so the settings of the work before it are not known.
-      worked = null;
-      worker = 0;
-      forget();
+    if (current != null && current != seat) {
+      handOver();
+      hasOthers = true;
     }
-    lastCall = null;
-    if (scan.function != null && !hasHandedOver && !settings.isSetter(scan.function)) {
-      // The catalog is not read for a single connection, so the call counts as both.
-      work(seat);
-      putInForce(handle, seat.changesOf(scan, sent, settings));
-      lastCall = scan.function;
-    } else if (scan.function == null ? scan.maySet() : isSetter(scan.function + Change.CALL)) {
+    isDue |= current != seat;
+    current = seat;
+    if (isDue) {
+      repeat(seat);
+    }
+    learn(scan);
+    if (!scan.sets.isEmpty() || (scan.function != null && settings.isSetter(scan.function))) {
       set(handle, scan, sent);
-    } else {
-      work(seat);
+      return;
+    }
+    work(seat);
+    if (scan.function != null && !hasHandedOver) {
+      // The catalog is not read for a single connection, so the call counts as a change too.
+      lastCall = scan.function;
+      good.clear();
+      calls.add(sent);
+      putInForce(handle, seat.record(scan, sent, settings));
     }
   }
 
-  private void handOver(Seat seat) throws SQLException {
+  /** A seat with the session to itself gets what it has set on others, or an abort has undone. */
+  private void repeat(Seat seat) throws SQLException {
     if (checkout == null) {
       checkout = branch.source.hooks.changesOn(branch.connection());
       checkout.forEach(inForce::putIfAbsent);
     }
-    if (current != null && current != seat) {
-      endTurn();
-      hasSeveralSeats = true;
-    }
-    isDue |= current != seat;
-    current = seat;
-    for (Change change : hasSeveralSeats ? List.<Change>of() : seat.lacking(inForce)) {
-      // It has the session to itself, so it gets what it has set on others, or an abort has undone.
+    for (Change change : hasOthers ? List.<Change>of() : seat.lacking(inForce)) {
       change.sent.sendOn(branch.connection());
       change.time = Change.tick();
       change.isSetUp = true;
@@ -166,7 +160,7 @@ final class Sharing {
     }
   }
 
-  private void endTurn() {
+  private void handOver() {
     hasUnreadEnd |= current.hasUncommitted;
     turn++;
     hasHandedOver = isDue = true;
@@ -174,15 +168,14 @@ final class Sharing {
       // A JTA provider would hand out the same session again.
       current.wanted().values().stream()
           .filter(one -> inForce.get(one.name) == one && !one.isHooked && !one.sent.isSetter())
-          .forEach(one -> common.put(one.name, one));
+          .forEach(one -> one.common = one);
     }
   }
 
   /** Without Covenant, the application would have another connection in the place of this seat. */
   void renew(Seat seat) {
     first = first == seat ? null : first;
-    seat.wanted().values().forEach(change -> change.isDropped |= change.isHooked);
-    checked.remove(seat);
+    seat.wanted().values().stream().filter(change -> change.isHooked).forEach(seat::drop);
     isDue = true;
   }
 
@@ -194,7 +187,7 @@ final class Sharing {
   void begin() {
     methods++;
     if (current != null) {
-      endTurn();
+      handOver();
     }
   }
 
@@ -205,11 +198,9 @@ final class Sharing {
       return;
     }
     worker = worker == 0 && current.hasUncommitted ? turn : worker;
-    endTurn();
+    handOver();
     current.hasUncommitted = false;
     forEachSince(since, change -> change.hasEnded = true);
-    common.replaceAll((name, change) -> change.time > since ? change.earlier : change);
-    common.values().removeIf(change -> change == null || change.time > since);
   }
 
   private void forEachSince(long time, Consumer<Change> action) {
@@ -220,60 +211,61 @@ final class Sharing {
     }
   }
 
-  /** Completes earlier readings with the variables that were not known then. */
-  private void learnVariables() throws SQLException {
+  /** Reads the catalog if a call matters now, and completes earlier readings with new variables. */
+  private void learn(Scan scan) throws SQLException {
+    if (hasHandedOver
+        && (scan.function != null
+            || (isDue && inForce.values().stream().anyMatch(Change::isCall)))) {
+      settings.readCatalog(branch.connection());
+    }
+    if (hasHandedOver && lastCall != null && settings.isSetter(lastCall)) {
+      // No reading preceded it, so the settings of the work before it are not known.
+      worked = null;
+      worker = 0;
+      isUnread = false;
+    }
+    lastCall = null;
     if (variables != settings.variables) {
       variables = settings.variables;
       isDue = true;
-      checked.keySet().removeIf(seat -> seat.origin != null);
-      List<Map<String, String>> readings = new ArrayList<>(ended);
-      readings.add(worked);
-      readings.removeIf(one -> one == null || one.keySet().containsAll(variables));
-      Map<String, String> now = readings.isEmpty() ? null : read();
-      for (Map<String, String> one : readings) {
-        variables.stream()
-            .filter(name -> !one.containsKey(name))
-            .forEach(name -> one.put(name, now.get(name)));
+      if (worked != null) {
+        Map<String, String> now = read();
+        now.keySet().retainAll(variables);
+        now.keySet().removeAll(worked.keySet());
+        worked.putAll(now);
+        ended.forEach(one -> one.putAll(now));
       }
     }
   }
 
   private void set(Handle handle, Scan scan, Sent sent) throws SQLException {
     Seat seat = handle.seat;
-    if (scan.work == Work.BEFORE) {
-      // What has followed the same statement in an earlier turn may be set up next in this one.
-      var same = inForce.values().stream().filter(one -> one.key.equals(sent));
-      checkOwn(seat, same.mapToLong(one -> one.time).min().orElse(Long.MAX_VALUE));
+    // A call that has run before may be the first of several that set a connection up.
+    if (scan.works && (scan.function == null || calls.add(sent))) {
+      checkOwn(seat, scan.setsFirst ? scan.sets.keySet() : Set.of());
     }
-    List<Change> changes = seat.changesOf(scan, sent, settings);
-    if (!changes.stream().allMatch(this::isRepeat)) {
+    if (scan.works || !scan.sets.keySet().stream().allMatch(name -> isRepeat(name, sent))) {
       note();
       isContested |= worker != 0 && worker != turn;
     }
-    putInForce(handle, changes);
-    seat.hasUncommitted |= scan.work != Work.NONE;
-    if (scan.work == Work.AFTER) {
-      checkOwn(seat, Long.MAX_VALUE);
-    }
+    seat.hasUncommitted |= scan.works;
+    putInForce(handle, seat.record(scan, sent, settings));
   }
 
-  private boolean isRepeat(Change change) {
-    Change old = inForce.get(change.name);
+  private boolean isRepeat(String name, Sent sent) {
+    Change old = inForce.get(name);
     return old != null
-        && old.key.equals(change.key)
+        && old.key.equals(sent)
         && inForce.values().stream()
-            .filter(one -> one.time > old.time && !one.key.equals(old.key))
-            .noneMatch(one -> change.isOpaque() || one.isOpaque());
+            .filter(one -> one.time >= old.time && one.isReal())
+            .noneMatch(one -> one.isCall() || one.name.equals(Scan.ALL));
   }
 
   private void putInForce(Handle handle, List<Change> changes) {
     boolean isForAll = !handle.seat.isBeingSetUp && branch.source.hooks.isBound(handle);
     for (Change change : changes) {
-      handle.seat.record(change);
       change.covered = inForce.put(change.name, change);
-      if (isForAll) {
-        common.put(change.name, change);
-      }
+      change.common = isForAll ? change : change.covered == null ? null : change.covered.forAll();
     }
     isDue = true;
   }
@@ -294,91 +286,44 @@ final class Sharing {
     // In JTA a mapper takes a connection for each statement, and may look its tenant up first.
     worker = worker != 0 || (isJta() && inForce.isEmpty()) ? worker : turn;
     if (!isUnread && isContested && worked != null) {
-      compare(worked, read(), "earlier work had", name -> true);
+      compare(worked, read(), "earlier work had", Set.of());
     } else if (!isUnread) {
-      checked.clear();
+      good.clear();
     }
     isUnread = seat.hasUncommitted = seat.hasWorked = true;
     if (isDue) {
-      checkOwn(seat, Long.MAX_VALUE);
-      checked.put(seat, wanted(seat));
+      checkOwn(seat, Set.of());
+      inForce.values().forEach(change -> good.add(change.key));
       isDue = false;
     }
   }
 
-  private Map<String, Change> wanted(Seat seat) {
+  private void checkOwn(Seat seat, Set<String> excused) throws SQLException {
     Map<String, Change> wanted = new HashMap<>(seat == first ? checkout : Map.of());
-    common.forEach((name, change) ->
-        wanted.compute(name, (same, old) -> change.kept() == null ? old : change.kept()));
+    inForce.forEach((name, change) ->
+        wanted.compute(name, (same, old) -> change.forAll() == null ? old : change.forAll()));
     wanted.putAll(seat.wanted());
-    return wanted;
-  }
-
-  private boolean isSetter(String name) throws SQLException {
-    String function = Change.functionOf(name);
-    if (function != null) {
-      settings.readCatalog(branch.connection());
-    }
-    return function == null || settings.isSetter(function);
-  }
-
-  /** Refuses work if the session has something from before a time that the seat would not have. */
-  private void checkOwn(Seat seat, long until) throws SQLException {
-    Map<String, Change> known = isUnread ? checked.get(seat) : null;
-    Set<String> doubtful = new TreeSet<>();
-    for (String name : doubtful(seat, known, until)) {
-      // Only the catalog tells which calls last.
-      if (isSetter(name) && doubtful(seat, known, until).contains(name)) {
-        doubtful.add(name);
+    Map<String, Change> all = new HashMap<>(inForce);
+    all.putAll(wanted);
+    for (Change change : all.values()) {
+      boolean isWanted = wanted.containsKey(change.name);
+      boolean isOwn =
+          isWanted
+              ? change.isIn(inForce) || (isUnread && good.contains(change.key))
+              : seat.origin != null;
+      if (!isOwn && !excused.contains(change.name) && change.isReal()) {
+        String state =
+            change.isCall() ? "a setting is that of " + change.sent : is(change.name, read());
+        String own = isWanted ? "has run " + change.sent : "has the pool's default";
+        throw refusal(
+            (isWanted && change.isCall() ? "a setting differs" : state)
+                + " from other work, but this connection "
+                + own);
       }
     }
-    boolean isNew = seat.origin != null && known == null;
-    if (doubtful.isEmpty() && !isNew) {
-      return;
+    if (seat.origin != null) {
+      compare(seat.origin.read(), read(), "this connection has", wanted.keySet());
     }
-    Map<String, Change> wanted = wanted(seat);
-    Map<String, String> now = read();
-    List<Change> foreign = doubtful.stream().map(inForce::get).filter(Objects::nonNull).toList();
-    for (Change own : wanted.values()) {
-      boolean isCovered =
-          (known == null || !own.key.equals(key(known, own.name)))
-              && foreign.stream()
-                  .anyMatch(one -> one.time > own.time && (own.isOpaque() || one.isOpaque()));
-      if (doubtful.contains(own.name) || (isCovered && isSetter(own.name))) {
-        String what = own.isOpaque() ? "a setting has changed" : is(own.name, now);
-        throw refusal(what + ", but its connection has run " + own.sent);
-      }
-    }
-    boolean isAll = isNew || foreign.stream().anyMatch(Change::isOpaque);
-    Predicate<String> counts =
-        name -> !wanted.containsKey(name) && (isAll || doubtful.contains(name));
-    var chosen = new TreeSet<>(now.keySet());
-    // MySQL always has a database, and its drivers change the mode.
-    chosen.removeIf(name ->
-        now.get(name) == null
-            || !counts.test(name)
-            || (name.matches("database|sql_mode") && !doubtful.contains(name)));
-    if (seat.origin == null && chosen.isEmpty() && foreign.stream().allMatch(Change::isOpaque)) {
-      return;
-    }
-    Map<String, String> origin =
-        seat.origin != null ? seat.origin.read() : branch.source.hooks.ask();
-    if (origin == null) {
-      String name = chosen.isEmpty() ? doubtful.iterator().next() : chosen.first();
-      throw refusal(is(name, now) + " from earlier work, but its connection has not set it");
-    }
-    compare(origin, now, "its connection has", counts);
-  }
-
-  private Set<String> doubtful(Seat seat, Map<String, Change> known, long until) {
-    Map<String, Change> wanted = wanted(seat);
-    Set<String> names = new TreeSet<>(inForce.keySet());
-    names.addAll(wanted.keySet());
-    names.removeIf(name ->
-        Objects.equals(key(inForce, name), key(wanted, name))
-            || (inForce.containsKey(name) && inForce.get(name).time >= until)
-            || (known != null && Objects.equals(key(known, name), key(wanted, name))));
-    return names;
   }
 
   private Map<String, String> read() throws SQLException {
@@ -386,9 +331,9 @@ final class Sharing {
   }
 
   private void compare(
-      Map<String, String> right, Map<String, String> now, String whose, Predicate<String> counts) {
+      Map<String, String> right, Map<String, String> now, String whose, Set<String> excused) {
     for (String name : difference(right, now)) {
-      if (counts.test(name)) {
+      if (!excused.contains(name)) {
         throw refusal("%s, but %s %s".formatted(is(name, now), whose, shown(right.get(name))));
       }
     }
@@ -421,26 +366,20 @@ final class Sharing {
   }
 
   private void takeBack(long time, Predicate<Change> isExpected) {
-    forEachSince(time, change -> change.isDropped |= isExpected.test(change));
     for (Change top : List.copyOf(inForce.values())) {
       Change change = top;
-      while (change != null && change.time > time) {
-        change = change.covered;
+      for (; change != null && change.time > time; change = change.covered) {
+        if (isExpected.test(change)) {
+          change.seat.drop(change);
+        }
         isDue = true;
       }
       Change left = change;
       inForce.compute(top.name, (name, old) -> left);
-      boolean isReal = !top.name.endsWith(Change.CALL) || settings.mayHaveSetters();
-      if (!top.key.equals(key(inForce, top.name)) && isReal) {
-        hasUnreadEnd = false;
-        forget();
+      if (!top.isIn(inForce) && top.isReal()) {
+        isUnread = hasUnreadEnd = false;
       }
     }
-  }
-
-  private void forget() {
-    isUnread = false;
-    checked.clear();
   }
 
   /** Refuses a commit that would give deferred triggers the settings of other work. */
@@ -454,7 +393,7 @@ final class Sharing {
       var other = ended.stream().filter(one -> !difference(one, now).isEmpty()).findFirst();
       if (other.isPresent()
           && !Settings.pairs(branch.connection(), HAS_DEFERRED_TRIGGERS).isEmpty()) {
-        compare(other.get(), now, "the deferred triggers of earlier work need", name -> true);
+        compare(other.get(), now, "the deferred triggers of earlier work need", Set.of());
       }
     } catch (SQLException e) {
       throw Branch.sqlState(e).equals("25P02") ? branch.explain(e) : unread(e);
@@ -469,7 +408,7 @@ final class Sharing {
     if (inForce.isEmpty()) {
       return false;
     }
-    boolean isVerified = isUnread && lender != null && checked.containsKey(lender.seat);
+    boolean isVerified = isUnread;
     boolean isHeld = lender != null && !lender.isFrameworks && !lender.seat.isClosed;
     forEachSince(0, change -> change.hasEnded = true);
     if (hasRolledBack && !settings.isMysql) {

@@ -154,7 +154,7 @@ class TenantsTest extends WithItems {
       }
       tenant[0] = "public";
       var error = assertThrows(SQLException.class, () -> sql(source.getConnection(), "SELECT 1"));
-      assertTrue(error.getMessage().contains("its connection has 'public'"), error.getMessage());
+      assertTrue(error.getMessage().contains("this connection has 'public'"), error.getMessage());
       shop.jta.rollback();
     }
   }

@@ -1,6 +1,7 @@
 package existing.several;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import covenant.testing.Servers;
@@ -25,7 +26,7 @@ import org.springframework.transaction.support.TransactionTemplate;
 /** Methods of different managers call each other, and differ from before only in their commit. */
 class ManagersTest extends InDepot {
   @ParameterizedTest
-  @ValueSource(strings = {"first", "second", "router", "lazy", "tenants"})
+  @ValueSource(strings = {"first", "second", "router", "lazy"})
   void theMethodsOfAllManagersCommitWithTheOutermost(String outermost) {
     failThenCommit(
         outermost,
@@ -37,6 +38,18 @@ class ManagersTest extends InDepot {
           assertThat(counts()).isEqualTo("0 0");
         },
         "1 2");
+  }
+
+  @Test
+  void aManagerThatSetsATenantCommitsWithOtherDatabasesAndLendsItToNoOtherManager() {
+    Runnable own = () -> jdbc("first").execute("UPDATE crate SET n = n + 1");
+    failThenCommit(
+        "tenants",
+        () -> List.<Runnable>of(own, () -> count("second")).forEach(Runnable::run),
+        "1 1");
+    Runnable plain = () -> entities("first").createQuery("FROM crate", Crate.class).getResultList();
+    assertThatThrownBy(() -> method("tenants", WRITING, () -> method("first", WRITING, plain)))
+        .hasStackTraceContaining("depot.tenant is 'north'");
   }
 
   /** Spring Data's ChainedTransactionManager does this. */

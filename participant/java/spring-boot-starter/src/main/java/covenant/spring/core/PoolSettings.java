@@ -11,6 +11,7 @@ import javax.sql.DataSource;
 import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
+import org.springframework.jdbc.datasource.UserCredentialsDataSourceAdapter;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /** Finds the application's code in a DataSource, which may choose a tenant for each connection. */
@@ -20,6 +21,10 @@ public final class PoolSettings implements SettingsHook {
     DelegatingDataSource lowest = null;
     DataSource source = pool;
     while (source instanceof DelegatingDataSource wrapper) {
+      if (wrapper instanceof UserCredentialsDataSourceAdapter) {
+        // It may choose a login for each thread.
+        return Code.UNSEEN;
+      }
       lowest = hasHook(wrapper) ? wrapper : lowest;
       source = wrapper.getTargetDataSource();
     }
@@ -63,16 +68,15 @@ public final class PoolSettings implements SettingsHook {
   }
 
   @Override
-  public Boolean hasRoom(DataSource pool) {
+  public boolean isFull(DataSource pool) {
     try {
       HikariDataSource hikari = pool.unwrap(HikariDataSource.class);
       HikariPoolMXBean now = hikari == null ? null : hikari.getHikariPoolMXBean();
-      return now == null
-          ? null
-          : now.getThreadsAwaitingConnection() == 0
-              && now.getActiveConnections() < hikari.getMaximumPoolSize();
+      return now != null
+          && (now.getThreadsAwaitingConnection() > 0
+              || now.getActiveConnections() >= hikari.getMaximumPoolSize());
     } catch (SQLException | UnsupportedOperationException anotherKindOfPool) {
-      return null;
+      return false;
     }
   }
 
