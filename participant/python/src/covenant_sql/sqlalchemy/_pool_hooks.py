@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -116,7 +116,8 @@ class Hooks:
         self._events, self._real = engine.pool.dispatch, pooled.dbapi_connection
         self._sender: Sender | None = None
         self._is_out = self._is_resetting = False
-        own = {
+        self._connection: Any
+        own: dict[str, Any] = {
             "cursor": self._cursor,
             "execute": lambda *arguments, **named: self._cursor().execute(*arguments, **named),
             "commit": lambda: self._end(True),
@@ -134,21 +135,25 @@ class Hooks:
             self._sender.unseen()
 
     def _end(self, keep: bool) -> None:
-        self._sender.end(keep) if self._sender else self._real.commit() if keep else self._real.rollback()
+        if self._sender:
+            self._sender.end(keep)
 
     def _cursor(self, *arguments: Any, **named: Any) -> Any:
         real = self._real.cursor(*arguments, **named)
 
         def execute(statement: Any, *values: Any, **options: Any) -> Any:
             sender, given = self._sender, next(iter(values), None)
-            if sender and self._is_resetting:
+            if not sender:
+                # The real checkin follows, and sends the same.
+                return cursor
+            if self._is_resetting:
                 # Other connections still need the session's cursors, locks and temporary tables.
                 statement = "RESET ROLE; RESET ALL" if _DISCARD_ALL.match(str(statement)) else statement
                 if not sender.sets(statement, given):
                     return cursor
-            with sender.sending(statement, given) if sender else nullcontext():
+            with sender.sending(statement, given):
                 real.execute(statement, *values, **options)
-            if sender and vars(self._connection).get("autocommit"):
+            if vars(self._connection).get("autocommit"):
                 sender.end(keep=True)
             return cursor
 
