@@ -30,7 +30,8 @@ var (
 	setForm          = regexp.MustCompile(`^(?:re)?set\s+(local\s|session\s)?(\S+)`)
 	setConfigForm    = regexp.MustCompile(`\bset_config \( (?:'([\w.]+)' [,:])?`)
 	flagForm         = regexp.MustCompile(`[,>] '?(t|f)(?:rue|alse)?'? (?:: : \w+ )?\)`)
-	onlySetsForm     = regexp.MustCompile(`^select (?:(?:pg_catalog\.)?set_config \([^()]*\)(?: as \w+)?(?: , |$))+$`)
+	onlySetsForm     = regexp.MustCompile(`^select (?:pg_catalog\.)?set_config \(`)
+	queryForm        = regexp.MustCompile(` (?:select|from) `)
 	callForm         = regexp.MustCompile(`^(?:call\s+|select\s+(?:[\w*]+\s+from\s+)?)(?:\w+\.)?(\w+)\s*\(`)
 	builtInForm      = regexp.MustCompile(`^(?:pg_.*|current_.*|set_config|count|min|max|sum|avg|coalesce|exists|now|nextval)$`)
 	variableForm     = regexp.MustCompile(`(?i)(?:(?:current_setting|set_config)\s*\(\s*'|^\s*show\s+)(` + dottedName + `)`)
@@ -47,7 +48,7 @@ var (
 type scanned struct {
 	// works says that it does more than give settings constant values, so it depends on them.
 	works bool
-	// sets has each name, and whether the setting is local. setsFirst is the part that precedes the work.
+	// sets has each name, and whether the setting is local. setsFirst is the part that no work precedes.
 	sets, setsFirst map[string]bool
 	// function is what it calls. Only the catalog tells whether that sets anything.
 	function string
@@ -112,9 +113,10 @@ func (f *scanned) scanStatement(statement, text string, isMySQL bool) {
 	if call := callForm.FindStringSubmatch(statement); call != nil && !builtInForm.MatchString(call[1]) {
 		f.function = strings.TrimSpace(f.function + " " + call[1])
 	}
-	if f.works = f.works || isWork; !f.works {
+	if !f.works {
 		f.setsFirst = maps.Clone(f.sets)
 	}
+	f.works = f.works || isWork
 }
 
 func (f *scanned) scanPostgres(word, statement, text string) (isWork bool) {
@@ -129,7 +131,7 @@ func (f *scanned) scanPostgres(word, statement, text string) (isWork bool) {
 			f.sets[cmp.Or(name, anySetting)] = len(flags) == 0 || slices.Contains(flags, "t")
 		}
 	}
-	return !onlySetsForm.MatchString(statement)
+	return !onlySetsForm.MatchString(statement) || queryForm.MatchString(statement)
 }
 
 func (f *scanned) scanMySQL(word, statement string) (isWork bool) {

@@ -40,6 +40,7 @@ regexp_matches(text, '(?:current_setting|set_config) *[(][[:space:]]*''(` + dott
 	// pgSetters finds the functions that change settings, or call one that does.
 	pgSetters = `SELECT coalesce(json_object_agg(name, is_lasting), '{}')::text FROM (WITH RECURSIVE setter (name, is_lasting) AS (
 SELECT lower(proname), prosrc !~* 'SET +LOCAL|, *(true|''t'') *[)]' FROM pg_proc WHERE oid >= 16384 AND prosrc ~* '` + pgSets + `'
+AND pronamespace::regnamespace::text <> 'covenant_agent'
 UNION SELECT lower(proname), is_lasting FROM pg_proc, setter WHERE oid >= 16384 AND strpos(lower(prosrc), name || '(') > 0)
 SELECT name, bool_and(is_lasting) AS is_lasting FROM setter GROUP BY 1) found`
 	pgReadSettings = `SELECT json_object_agg(name, encode(convert_to(setting, 'UTF8'), 'hex'))::text FROM (

@@ -38,12 +38,20 @@ func TestTheErrorNamesTheSettingBothValuesAndTheCure(t *testing.T) {
 		{"orders", "SET LOCAL search_path = red", "SELECT 1", "search_path is 'red' from other work, but this connection has the pool's default"},
 		{"orders", "SELECT 1", "SET ROLE pg_read_all_stats", "role is 'pg_read_all_stats', but earlier work had the default"},
 		{"orders", "SELECT go_become('red')", "SELECT 1", "app.tenant is 'red' from other work, but this connection has the pool's default"},
-		{"stock", "SET @tenant = 'red'", "SELECT @tenant := 'blue'", "@tenant is 'red' from other work, but this connection has the pool's default"},
+		{"stock", "SET @tenant = 'red'", "SELECT @tenant := 'blue'", "@tenant is 'blue', but earlier work had 'red'"},
 		{"stock", "USE other", "SELECT 1", "database is 'other' from other work, but this connection has the pool's default"},
 	} {
 		s.refused(ErrMisuse, "a transaction has one session in "+one[0]+", where "+one[3]+"; "+cureForTenants, func(ctx context.Context) error {
 			return careless(inTurn(ctx, sqlVisitor(s.DB(one[0]), ""), []string{one[1], "SELECT 2"}, []string{one[2], "SELECT 2"}))
 		})
+	}
+}
+
+func TestATenantMayBeComputed(t *testing.T) {
+	s := newShop(t)
+	for _, value := range []string{"CAST('red' AS text)", "(SELECT lower('RED'))"} {
+		turn := []string{"SELECT set_config('app.tenant', " + value + ", true)", "SELECT 1 / (current_setting('app.tenant') = 'red')::int"}
+		succeed(t, s.run("", func(ctx context.Context) error { return inTurn(ctx, sqlVisitor(s.DB("orders"), ""), turn, turn, turn) }))
 	}
 }
 

@@ -124,6 +124,25 @@ def test_the_error_names_the_setting_both_values_and_the_cure(notes, database, f
                 session.execute(text("SELECT 2"))
 
 
+BOTH_RED, BLUE = "SET LOCAL app.other = 1; SET LOCAL app.tenant = red", "SET LOCAL app.tenant = blue"
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        [(0, BOTH_RED), (1, BOTH_RED), (1, BLUE), (1, "SELECT 1"), (0, "SELECT 1")],
+        [(0, "SELECT books.become('red')"), (0, BLUE), (1, "SELECT books.become('red')"), (0, "SELECT 1")],
+        [(0, "SET LOCAL app.tenant = red"), (0, WRITE), (2, BLUE)],
+        [(0, "SET LOCAL app.tenant = red"), (1, f"SET LOCAL app.other = 1; SELECT 1; {BLUE}")],
+    ],
+)
+def test_a_change_that_another_statement_covers_does_not_count_as_in_force(books, steps):
+    with application() as app, refused(), app.covenant.transaction() as tx:
+        sessions = [Session(app.engines["orders"]) for _ in range(2)]
+        for at, statement in steps:
+            sessions[at].execute(text(statement)) if at < 2 else tx.connection("orders").execute(statement)
+
+
 def test_a_setting_that_is_made_on_the_drivers_connection_is_found(notes):
     with application() as app, refused("shop.owner is 'red'"), app.covenant.transaction():
         first, second = (Session(app.engines["orders"]) for _ in range(2))

@@ -43,6 +43,7 @@ class Scan(NamedTuple):
     works: bool = True
     """It does more than give settings constant values, so it depends on them."""
     sets_first: bool = False
+    """No work precedes the statements that set."""
     function: str = ""
     """What it calls. Only the catalog tells whether that sets anything."""
     savepoints: tuple[tuple[str, str], ...] = ()
@@ -69,13 +70,14 @@ def _scan(text: str, is_mysql: bool) -> Scan:
     lower = text.lower()
     bare = (_MYSQL_HIDDEN if is_mysql else _HIDDEN).sub(lambda found: found[1] or " " * (len(found[0]) > 1), lower)
     sets: dict[str, bool] = {}
-    savepoints, function, works, sets_first = [], "", False, False
+    savepoints, function, works, sets_first = [], "", False, True
     for statement in filter(str.strip, bare.split(";")):
         if found := _SAVEPOINT.match(statement):
             savepoints.append((found[1], found[2]))
         elif not statement.lstrip().startswith("lock"):
+            count = len(sets)
             is_work = (_scan_mysql if is_mysql else _scan_postgres)(statement, sets)
-            sets_first, works = sets_first or (bool(sets) and not works), works or is_work
+            sets_first, works = sets_first and not (works and len(sets) > count), works or is_work
             function = (
                 lower if re.match(r"\s*do\b", statement) else found[1] if (found := _CALL.match(statement)) else function
             )

@@ -18,6 +18,8 @@ _HAS_DEFERRED_TRIGGERS = (
     "SELECT 1 FROM pg_trigger JOIN pg_locks ON relation = tgrelid AND pid = pg_backend_pid() AND mode = 'RowExclusiveLock' "
     "WHERE tgdeferrable AND NOT tgisinternal AND tgenabled <> 'D' LIMIT 1"
 )
+Times = dict[tuple[str, object], int]
+"""When changes were made, by their names and keys."""
 
 
 @dataclass(eq=False)
@@ -42,6 +44,11 @@ class Change:
     def is_real(self) -> bool:
         """It is False for the call of a function that is not known to set anything."""
         return not self.name.endswith("()") or self.seat.server.is_setter(self.name[:-2])
+
+    def may_overlap(self, other: Change) -> bool:
+        """Whether the order of two changes matters, although they have different names."""
+        is_opaque = any(one.name == "all" or one.name.endswith("()") for one in (self, other))
+        return is_opaque and self.is_real() and other.is_real()
 
     def is_lasting(self) -> bool:
         return self.seat.server.is_lasting(self.name[:-2]) if self.name.endswith("()") else not self.is_local
@@ -91,6 +98,17 @@ class Seat:
         return sorted((one for one in able if not one.name.endswith("()") or one.is_set_up or one.is_lasting()), key=_time)
 
 
+def _times(in_force: dict[str, Change]) -> Times:
+    return {(name, one.key): one.time for name, one in in_force.items()}
+
+
+def _has(times: Times, change: Change, wanted: dict[str, Change]) -> bool:
+    """Whether a wanted change is among others, and follows those that preceded it and may have set the same."""
+    time = times.get((change.name, change.key), 0)
+    earlier = (one for one in wanted.values() if one.time < change.time and one.may_overlap(change))
+    return bool(time) and all(times.get((one.name, one.key), 0) < time for one in earlier)
+
+
 def _time(change: Change) -> int:
     return change.time
 
@@ -112,8 +130,10 @@ class Sharing:
         """The first turn that has worked."""
         self._worked: Settings | None = None
         """The settings of the work so far, as of the last reading."""
-        self._good: set[object] = set()
-        """The keys that were in force during that work."""
+        self._good: Times = {}
+        """The changes that were in force during that work."""
+        self._taken: set[str] = set()
+        """The names that other seats than the handle have set."""
         self._ended: list[Settings] = []
         """The settings with which turns have left uncommitted work."""
         self._is_contested = False
@@ -146,7 +166,7 @@ class Sharing:
         if not found.function or self._has_handed_over:
             return []
         # The catalog is not read for a single connection, so the call counts both as work and as a change.
-        self._last_call, self._good = found.function, set()
+        self._last_call, self._good = found.function, {}
         self._calls.add((text, repr(values)))
         return self._put_in_force(seat.record(found, text, values, is_set_up))
 
@@ -200,13 +220,14 @@ class Sharing:
 
     def _is_repeat(self, change: Change) -> bool:
         old = self.in_force.get(change.name)
-        later = (one for one in self.in_force.values() if old and one.time > old.time and one.is_real())
-        return bool(old and old.key == change.key) and not any(one.name.endswith(("all", "()")) for one in (change, *later))
+        later = (one for one in self.in_force.values() if old and one.time >= old.time)
+        return bool(old and old.key == change.key) and not any(map(change.may_overlap, later))
 
     def _put_in_force(self, changes: list[Change]) -> list[Change]:
         for change in changes:
             change.covered, change.time, self._is_due = self.in_force.get(change.name), tick(), True
             self.in_force[change.name] = change
+            self._taken.update([change.name] * (change.seat is not self.handle))
         return changes
 
     async def _note(self) -> None:
@@ -225,21 +246,20 @@ class Sharing:
     async def _work(self, seat: Seat) -> None:
         self._worker = self._worker or self._turn
         if not self._is_unread and self._is_contested and self._worked:
-            self._compare(self._worked, await self._read(), "earlier work had", self.handle.wanted())
+            self._compare(self._worked, await self._read(), "earlier work had", self._free())
         elif not self._is_unread:
-            self._good = set()
+            self._good = {}
         self._is_unread = seat.has_uncommitted = True
         if self._is_due:
             await self._check_own(seat, ())
-            self._good.update(one.key for one in self.in_force.values())
+            self._good |= _times(self.in_force)
             self._is_due = False
 
     async def _check_own(self, seat: Seat, excused: Container[str]) -> None:
-        wanted = self.handle.wanted() | seat.wanted()
+        wanted, times = self.handle.wanted() | seat.wanted(), _times(self.in_force)
         for name, change in (self.in_force | wanted).items():
             if name in wanted:
-                is_in_force = name in self.in_force and self.in_force[name].key == change.key
-                is_own = is_in_force or (self._is_unread and change.key in self._good)
+                is_own = _has(times, change, wanted) or (self._is_unread and _has(self._good, change, wanted))
             else:
                 is_own = seat is self.handle or bool(seat.origin) or (seat.is_first and change.is_hooked)
             if not (is_own or name in excused) and change.is_real():
@@ -254,6 +274,11 @@ class Sharing:
                 raise self._refusal(f"{state} from other work, but this connection {own}".strip())
         if seat.origin:
             self._compare(await seat.origin(), await self._read(), "this connection has", wanted)
+
+    def _free(self) -> set[str]:
+        """The names that only the handle has set, which then hold for all work."""
+        has_call = any(name.endswith("()") and self._server.is_setter(name[:-2]) for name in self._taken)
+        return set() if has_call else self.handle.wanted().keys() - self._taken
 
     async def _read(self) -> Settings:
         return await self._branch.read_settings(self._server)
@@ -288,7 +313,7 @@ class Sharing:
                 change, self._is_due = change.covered, True
             self.in_force.update({name: change}) if change else self.in_force.pop(name)
             if last.key != (change and change.key) and last.is_real():
-                self._is_unread = self._has_unread_end = False
+                self._is_unread, self._has_unread_end, self._good = False, False, {}
 
     def has_checks(self) -> bool:
         """Whether `before_commit` has anything to do."""
@@ -296,7 +321,7 @@ class Sharing:
 
     async def before_commit(self) -> None:
         """Refuses the commit if it would give deferred triggers other settings than their own connection's commit."""
-        now, free = await self._read(), self.handle.wanted()
+        now, free = await self._read(), self._free()
         other = next((one for one in self._ended if difference(now, one).keys() - free), None)
         if other and (await self._branch.ask_about_settings(_HAS_DEFERRED_TRIGGERS)).rows:
             self._compare(other, now, "the deferred triggers of earlier work need", free)

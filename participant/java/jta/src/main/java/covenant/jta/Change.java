@@ -1,5 +1,7 @@
 package covenant.jta;
 
+import java.util.Collection;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.atomic.AtomicLong;
 
@@ -78,6 +80,26 @@ final class Change {
       common = common.covered == null ? null : common.covered.common;
     }
     return common;
+  }
+
+  /** Whether the order of two changes matters, although they have different names. */
+  boolean mayOverlap(Change other) {
+    boolean isOpaque =
+        isCall() || other.isCall() || name.equals(Scan.ALL) || other.name.equals(Scan.ALL);
+    return isOpaque && isReal() && other.isReal();
+  }
+
+  /** What equal changes share. */
+  List<Object> id() {
+    return List.of(name, key);
+  }
+
+  /** Whether it has a time, which follows those of the wanted changes that it may have replaced. */
+  boolean isAmong(Map<List<Object>, Long> times, Collection<Change> wanted) {
+    return times.containsKey(id())
+        && wanted.stream()
+            .filter(one -> one.time < time && !one.sent.equals(sent) && mayOverlap(one))
+            .allMatch(one -> times.getOrDefault(one.id(), 0L) <= times.get(id()));
   }
 
   boolean isIn(Map<String, Change> inForce) {

@@ -82,7 +82,8 @@ final class Scan {
   /** It does more than give settings constant values, so it depends on them. */
   boolean works = true;
 
-  boolean setsFirst;
+  /** No work precedes the statements that set. */
+  boolean setsFirst = true;
 
   /** What it calls, or null. Only the catalog tells whether that sets anything. */
   String function;
@@ -132,8 +133,9 @@ final class Scan {
       if (savepoint.matches()) {
         scan.savepoints.add(Map.entry(savepoint.group(1), savepoint.group(2)));
       } else if (!statement.isBlank() && !statement.strip().startsWith("lock")) {
+        int count = scan.sets.size();
         boolean isWork = isMysql ? scan.readMysql(statement) : scan.readPostgres(statement);
-        scan.setsFirst |= !scan.sets.isEmpty() && !scan.works;
+        scan.setsFirst &= !scan.works || scan.sets.size() == count;
         scan.works |= isWork;
         Matcher call = CALL.matcher(statement);
         scan.function =

@@ -73,8 +73,8 @@ final class Sharing {
   private boolean hasUnreadEnd;
   private boolean isDue;
 
-  /** The keys that were in force during work with those settings. */
-  private final Set<Object> good = new HashSet<>();
+  /** When the changes were made that were in force during work with those settings. */
+  private final Map<List<Object>, Long> good = new HashMap<>();
 
   private final Set<Sent> calls = new HashSet<>();
   private final Map<Object, Long> savepoints = new HashMap<>();
@@ -256,9 +256,7 @@ final class Sharing {
     Change old = inForce.get(name);
     return old != null
         && old.key.equals(sent)
-        && inForce.values().stream()
-            .filter(one -> one.time >= old.time && one.isReal())
-            .noneMatch(one -> one.isCall() || one.name.equals(Scan.ALL));
+        && inForce.values().stream().noneMatch(one -> one.time >= old.time && one.mayOverlap(old));
   }
 
   private void putInForce(Handle handle, List<Change> changes) {
@@ -293,7 +291,7 @@ final class Sharing {
     isUnread = seat.hasUncommitted = seat.hasWorked = true;
     if (isDue) {
       checkOwn(seat, Set.of());
-      inForce.values().forEach(change -> good.add(change.key));
+      inForce.values().forEach(change -> good.put(change.id(), change.time));
       isDue = false;
     }
   }
@@ -305,11 +303,14 @@ final class Sharing {
     wanted.putAll(seat.wanted());
     Map<String, Change> all = new HashMap<>(inForce);
     all.putAll(wanted);
+    Map<List<Object>, Long> times = new HashMap<>();
+    inForce.values().forEach(change -> times.put(change.id(), change.time));
     for (Change change : all.values()) {
       boolean isWanted = wanted.containsKey(change.name);
       boolean isOwn =
           isWanted
-              ? change.isIn(inForce) || (isUnread && good.contains(change.key))
+              ? change.isAmong(times, wanted.values())
+                  || (isUnread && change.isAmong(good, wanted.values()))
               : seat.origin != null;
       if (!isOwn && !excused.contains(change.name) && change.isReal()) {
         String state =
@@ -378,6 +379,7 @@ final class Sharing {
       inForce.compute(top.name, (name, old) -> left);
       if (!top.isIn(inForce) && top.isReal()) {
         isUnread = hasUnreadEnd = false;
+        good.clear();
       }
     }
   }
