@@ -437,10 +437,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
     return false;
   }
 
-  /**
-   * Rolls back what is open, and with {@code undo} also what is prepared. Then it returns the
-   * connection, or aborts it if its state is not known.
-   */
+  /** Rolls back, with {@code undo} also if prepared. It then returns or aborts the connection. */
   void giveBack(boolean undo) {
     if (lease.isOver()) {
       return;
