@@ -53,7 +53,7 @@ def result_of(run, *arguments):
 def is_refused(ours, plain, program):
     """Asserts that a program has the same result as without Covenant, or was refused before it saw or stored another."""
     assert plain[0] is None
-    assert ours in (plain, ("OTHER_SETTINGS", plain[1][: len(ours[1])], [])), repr(program)
+    assert ours in (plain, ("OTHER_SETTINGS", plain[1][: len(ours[1])], [])), f"{program} gave {ours}, and not {plain}"
     return bool(ours[0])
 
 

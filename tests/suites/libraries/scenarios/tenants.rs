@@ -123,6 +123,10 @@ pub(super) async fn one_tenant_commits_with_its_deferred_triggers(stage: &mut St
     let script = sessions(script.swallowed(), &[&[RED, LOOK]]);
     service.run(&script).is("committed").await?;
     has_seen(&orders, &["a red", "look red"]).await?;
+    let child = sessions(Script::default(), &[&[RED, B]]).fail();
+    let script = sessions(Script::default().nested("child", child).swallowed(), &[&[RED, A]]);
+    service.run(&script).is("committed").await?;
+    has_seen(&orders, &["a red"]).await?;
     stage.shop.settles().await
 }
 

@@ -6,7 +6,7 @@ docs/internals/tenants.md has the steps, which have the same names in all librar
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Container
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from .branch import Branch
@@ -59,7 +59,11 @@ class Seat:
 
     def __init__(self, server: Server, repeat: Callable[[Change], Awaitable[None]] | None = None) -> None:
         """`repeat` sends the statement of a change on the branch."""
-        self.server, self.repeat, self.is_closed, self.has_uncommitted = server, repeat, False, False
+        self.server, self.repeat, self.is_closed = server, repeat, False
+        self.uncommitted_at = 0
+        """The time of its first work since its last commit, or 0."""
+        self.is_unique = False
+        """The application holds its connection, for which the pool's hooks might set up no equal."""
         self.changes: dict[str, list[Change]] = {}
         self.is_first = False
         """The pool's hooks ran for it, unseen, when they set up the branch's connection."""
@@ -69,7 +73,7 @@ class Seat:
     def record(self, found: Scan, text: str, values: Any, is_set_up: bool = False) -> list[Change]:
         """Notes what a statement sets."""
         sets = {**found.sets, f"{found.function}()": False} if found.function else found.sets
-        key = object() if found.works and found.sets else (text, repr(values))
+        key = object() if found.works and found.sets else (text, repr(values or None))
         for name, is_local in sets.items():
             self.changes.setdefault(name, []).append(Change(name, self, text, values, key, is_local, is_set_up))
         return [self.changes[name][-1] for name in sets]
@@ -148,7 +152,10 @@ class Sharing:
         self, seat: Seat, text: str, values: Any, is_set_up: bool = False, found: Scan | None = None
     ) -> list[Change]:
         """Comes before each statement, and returns its changes."""
-        found, self._last = found or self._server.scan(text, values), tick()
+        found = found or self._server.scan(text, values)
+        if found.savepoints and self.current is None and self._branch.can_ask():
+            await self._repeat(seat)
+        self._last = tick()
         for word, name in found.savepoints:
             self._follow(word, name, seat)
         if not ((found.sets or found.works) and self._branch.can_ask()):
@@ -166,12 +173,13 @@ class Sharing:
         if not found.function or self._has_handed_over:
             return []
         # The catalog is not read for a single connection, so the call counts both as work and as a change.
-        self._last_call, self._good = found.function, {}
-        self._calls.add((text, repr(values)))
+        self._last_call = found.function
+        self._good = {key: time for key, time in self._good.items() if key[0] != f"{found.function}()"}
+        self._calls.add((text, repr(values or None)))
         return self._put_in_force(seat.record(found, text, values, is_set_up))
 
     def _hand_over(self) -> None:
-        self._has_unread_end |= bool(self.current and self.current.has_uncommitted)
+        self._has_unread_end |= bool(self.current and self.current.uncommitted_at)
         self._turn, self._has_handed_over, self._is_due = tick(), True, True
 
     def end(self, seat: Seat, keep: bool, since: int = 0) -> None:
@@ -180,7 +188,7 @@ class Sharing:
             seat.end(keep, since)
             if seat is self.current:
                 self._hand_over()
-            seat.has_uncommitted = False
+            seat.uncommitted_at = 0
 
     async def _repeat(self, seat: Seat) -> None:
         """A seat that has the session to itself gets again what the library has ended or undone."""
@@ -188,9 +196,9 @@ class Sharing:
             await self._branch.read_catalog(self._server)
         if seat.repeat and not self._has_others:
             for change in seat.lacking(self.in_force):
+                await self._note()
                 await seat.repeat(change)
-                change.is_set_up = True
-                self._put_in_force([change])
+                self._put_in_force([replace(change)])
 
     async def _learn(self, found: Scan) -> None:
         """Reads the catalog if a call matters now, and completes earlier readings with new variables."""
@@ -208,14 +216,13 @@ class Sharing:
 
     async def _set(self, seat: Seat, found: Scan, text: str, values: Any, is_set_up: bool) -> list[Change]:
         # A call that has run before may be the first of several that set a connection up.
-        if found.works and (text, repr(values)) not in self._calls:
+        if found.works and (text, repr(values or None)) not in self._calls:
             await self._check_own(seat, found.sets if found.sets_first else ())
         changes = seat.record(found, text, values, is_set_up)
         if found.function or not all(map(self._is_repeat, changes)):
             await self._note()
-            self._is_contested |= self._worker not in (0, self._turn)
         self._calls.update(one.key for one in changes if found.function)
-        seat.has_uncommitted |= found.works
+        seat.uncommitted_at = seat.uncommitted_at or self._last * found.works
         return self._put_in_force(changes)
 
     def _is_repeat(self, change: Change) -> bool:
@@ -232,6 +239,7 @@ class Sharing:
 
     async def _note(self) -> None:
         """Reads the settings of the work so far, because they are about to change."""
+        self._is_contested |= self._worker not in (0, self._turn)
         if (self._is_unread or self._has_unread_end) and (self._has_handed_over or not self.is_alone):
             now = await self._read()
             self._worked = now if self._is_unread else self._worked
@@ -249,7 +257,7 @@ class Sharing:
             self._compare(self._worked, await self._read(), "earlier work had", self._free())
         elif not self._is_unread:
             self._good = {}
-        self._is_unread = seat.has_uncommitted = True
+        self._is_unread, seat.uncommitted_at = True, seat.uncommitted_at or self._last
         if self._is_due:
             await self._check_own(seat, ())
             self._good |= _times(self.in_force)
@@ -305,22 +313,36 @@ class Sharing:
 
     def undo(self, time: int, is_expected: Callable[[Change], bool]) -> None:
         """Takes back the changes after a time. A seat still wants one unless it `is_expected` to be undone."""
+        seats = {self.current} if self.current else set()
         for name, last in list(self.in_force.items()):
             change: Change | None = last
             while change and change.time > max(time, self._opened_at):
-                if is_expected(change) and change.seat.changes.get(name, [])[-1:] == [change]:
-                    change.seat.changes[name].pop()
+                seats.add(change.seat)
+                self._good.pop((name, change.key), None)
                 change, self._is_due = change.covered, True
             self.in_force.update({name: change}) if change else self.in_force.pop(name)
             if last.key != (change and change.key) and last.is_real():
-                self._is_unread, self._has_unread_end, self._good = False, False, {}
+                self._is_unread = self._has_unread_end = False
+        for seat in seats:
+            seat.uncommitted_at *= seat.uncommitted_at <= time
+            for made in seat.changes.values():
+                while made and made[-1].time > max(time, self._opened_at) and is_expected(made[-1]):
+                    made.pop()
 
     def has_checks(self) -> bool:
         """Whether `before_commit` has anything to do."""
-        return bool(self._ended) and not self._server.is_mysql and self._branch.can_ask()
+        return (bool(self._ended and not self._server.is_mysql) or self._spoils_held()) and self._branch.can_ask()
+
+    def _spoils_held(self) -> bool:
+        return self._lender.is_unique and not self._lender.is_closed and self.is_spoiled(has_failed=False)
 
     async def before_commit(self) -> None:
-        """Refuses the commit if it would give deferred triggers other settings than their own connection's commit."""
+        """Refuses the commit if it would give deferred triggers other settings than their own connection's commit.
+
+        It also refuses one after which a connection that cannot be replaced would have to be closed.
+        """
+        if self._spoils_held():
+            raise self._refusal("another connection has made a lasting setting on one that the application still holds")
         now, free = await self._read(), self._free()
         other = next((one for one in self._ended if difference(now, one).keys() - free), None)
         if other and (await self._branch.ask_about_settings(_HAS_DEFERRED_TRIGGERS)).rows:
@@ -334,9 +356,9 @@ class Sharing:
                 change = change.covered
             if not change or change.time < self._opened_at or change.seat is self.handle:
                 continue
-            is_dropped = change not in change.seat.changes.get(name, ())
+            is_dropped = all(one.key != change.key for one in change.seat.changes.get(name, ()))
             if not self._lender.is_closed:
-                if name not in self._lender.wanted() and not (self._is_unread or change.seat is self._lender):
+                if name not in self._lender.wanted() and not (change.is_hooked and self._is_unread):
                     return True
             elif is_dropped or has_failed or not (change.is_set_up or change.seat.is_closed):
                 return True

@@ -298,6 +298,7 @@ class Router(Checkout):
         return lease
 
     def sharing_for(self, branch: Branch) -> Sharing | None:
+        self.seating.seat.is_unique = not self._user and self.seating.is_hooked()
         return self.seating.sharing_for(branch)
 
     def carry_settings(self) -> None:
@@ -324,7 +325,9 @@ class Router(Checkout):
         if not is_clean:
             own, self._own = self._own, None
             # Another connection would lack what the application has set on this one.
-            self._is_closed |= self._is_adopted or bool(self.seating.seat.wanted() and not self._user)
+            self._is_closed |= (
+                self._is_adopted or self.seating.seat.is_unique or bool(self.seating.seat.wanted() and not self._user)
+            )
             own.invalidate()
         elif self._is_closed:
             self._release()

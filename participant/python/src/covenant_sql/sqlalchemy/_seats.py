@@ -96,7 +96,7 @@ class Seating:
         again = {one.name for one in seat.lacking({})}
         seat.changes = {name: made for name, made in seat.changes.items() if name in again or name in self._on_own}
         for name in sorted(lost.keys() - again, key=lambda name: name == "role"):
-            seat.record(Scan({name: True}, works=False), local_assignment(name, lost[name]), None)
+            seat.record(Scan({name: True}, works=False), local_assignment(name, lost[name]), None, is_set_up=True)
 
     def sharing_for(self, branch: Branch) -> Sharing | None:
         """For a branch that has been opened on its connection."""

@@ -19,6 +19,7 @@ final class Change {
   /** Changes with equal keys give equal values. */
   final Object key;
 
+  /** When the session got it. */
   long time = tick();
 
   /** What the session had before, or null. */
@@ -50,6 +51,11 @@ final class Change {
   /** A number that is greater than all earlier ones. */
   static long tick() {
     return CLOCK.incrementAndGet();
+  }
+
+  /** The same change, for a session that gets it again. */
+  Change again() {
+    return new Change(name, isLocal, seat, sent, key, settings);
   }
 
   boolean isCall() {

@@ -7,6 +7,7 @@ import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.function.Predicate;
 
 /** One connection of the application, with the settings that it would have without Covenant. */
 final class Seat {
@@ -20,8 +21,8 @@ final class Seat {
   /** The seat has run a statement that sets nothing, or has had a session of its own. */
   volatile boolean hasWorked;
 
-  /** It has worked in its branch since the last end of a manager's method. */
-  boolean hasUncommitted;
+  /** The time of its first work in its branch since the last end of a manager's method, or 0. */
+  long uncommittedAt;
 
   /** SQL has chosen the schema since the last JDBC setter, so that setter must not be repeated. */
   volatile boolean hasSchemaBySql;
@@ -81,11 +82,19 @@ final class Seat {
     return wanted;
   }
 
-  /** Forgets a change that the application expects to be gone. */
-  synchronized void drop(Change change) {
-    List<Change> made = changes.getOrDefault(change.name, List.of());
-    if (made.lastIndexOf(change) >= 0) {
-      made.remove(made.lastIndexOf(change));
+  void worked() {
+    uncommittedAt = uncommittedAt == 0 ? Change.tick() : uncommittedAt;
+  }
+
+  /** Forgets the changes after a time that the application expects to be undone. */
+  synchronized void undo(long time, Predicate<Change> isExpected) {
+    uncommittedAt = time > 0 && uncommittedAt > time ? 0 : uncommittedAt;
+    for (List<Change> made : changes.values()) {
+      for (int at = made.size() - 1; at >= 0 && made.get(at).time > time; at--) {
+        if (isExpected.test(made.get(at))) {
+          made.remove(at);
+        }
+      }
     }
   }
 

@@ -140,7 +140,7 @@ final class Sharing {
     if (scan.function != null && !hasHandedOver) {
       // The catalog is not read for a single connection, so the call counts as a change too.
       lastCall = scan.function;
-      good.clear();
+      good.keySet().removeIf(id -> id.contains(scan.function + Change.CALL));
       calls.add(sent);
       putInForce(handle, seat.record(scan, sent, settings));
     }
@@ -153,15 +153,15 @@ final class Sharing {
       checkout.forEach(inForce::putIfAbsent);
     }
     for (Change change : hasOthers ? List.<Change>of() : seat.lacking(inForce)) {
+      note();
       change.sent.sendOn(branch.connection());
-      change.time = Change.tick();
-      change.isSetUp = true;
-      change.covered = inForce.put(change.name, change);
+      Change again = change.again();
+      again.covered = inForce.put(change.name, again);
     }
   }
 
   private void handOver() {
-    hasUnreadEnd |= current.hasUncommitted;
+    hasUnreadEnd |= current.uncommittedAt != 0;
     turn++;
     hasHandedOver = isDue = true;
     if (current.isClosed && isJta()) {
@@ -175,7 +175,7 @@ final class Sharing {
   /** Without Covenant, the application would have another connection in the place of this seat. */
   void renew(Seat seat) {
     first = first == seat ? null : first;
-    seat.wanted().values().stream().filter(change -> change.isHooked).forEach(seat::drop);
+    seat.undo(0, change -> change.isHooked);
     isDue = true;
   }
 
@@ -197,9 +197,9 @@ final class Sharing {
     if (current == null) {
       return;
     }
-    worker = worker == 0 && current.hasUncommitted ? turn : worker;
+    worker = worker == 0 && current.uncommittedAt != 0 ? turn : worker;
     handOver();
-    current.hasUncommitted = false;
+    current.uncommittedAt = 0;
     forEachSince(since, change -> change.hasEnded = true);
   }
 
@@ -246,9 +246,10 @@ final class Sharing {
     }
     if (scan.works || !scan.sets.keySet().stream().allMatch(name -> isRepeat(name, sent))) {
       note();
-      isContested |= worker != 0 && worker != turn;
     }
-    seat.hasUncommitted |= scan.works;
+    if (scan.works) {
+      seat.worked();
+    }
     putInForce(handle, seat.record(scan, sent, settings));
   }
 
@@ -270,6 +271,7 @@ final class Sharing {
 
   /** Reads the settings of the work so far, because they are about to change. */
   private void note() throws SQLException {
+    isContested |= worker != 0 && worker != turn;
     if (isUnread || hasUnreadEnd) {
       Map<String, String> now = read();
       worked = isUnread ? now : worked;
@@ -288,7 +290,8 @@ final class Sharing {
     } else if (!isUnread) {
       good.clear();
     }
-    isUnread = seat.hasUncommitted = seat.hasWorked = true;
+    isUnread = seat.hasWorked = true;
+    seat.worked();
     if (isDue) {
       checkOwn(seat, Set.of());
       inForce.values().forEach(change -> good.put(change.id(), change.time));
@@ -370,17 +373,18 @@ final class Sharing {
     for (Change top : List.copyOf(inForce.values())) {
       Change change = top;
       for (; change != null && change.time > time; change = change.covered) {
-        if (isExpected.test(change)) {
-          change.seat.drop(change);
-        }
+        change.seat.undo(time, isExpected);
+        good.remove(change.id());
         isDue = true;
       }
       Change left = change;
       inForce.compute(top.name, (name, old) -> left);
       if (!top.isIn(inForce) && top.isReal()) {
         isUnread = hasUnreadEnd = false;
-        good.clear();
       }
+    }
+    if (current != null) {
+      current.undo(time, isExpected);
     }
   }
 
@@ -429,6 +433,9 @@ final class Sharing {
     return inForce.values().stream()
         .filter(one -> one.time > openedAt && !checkout.containsValue(one))
         .filter(one -> !own.containsKey(one.name) || (hasFailed && !isHeld))
-        .anyMatch(one -> isHeld ? !isVerified : !one.isHooked && (hasFailed || !one.seat.isClosed));
+        .anyMatch(one ->
+            isHeld
+                ? !(one.isHooked && isVerified)
+                : !one.isHooked && (hasFailed || !one.seat.isClosed));
   }
 }
