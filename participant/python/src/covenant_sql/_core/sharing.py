@@ -248,20 +248,25 @@ class Sharing:
 
     async def keep_first(self) -> None:
         """Comes before hooks run. The first seat counts as having worked, because nobody has seen what its own have set."""
-        if self.current and self.current.is_first and not (self._worker or self.current.is_closed):
-            await self._work(self.current)
+        if self.current and self.current.is_first and not (self._is_unread or self.current.is_closed):
+            await self._check_worked()
+            self._good |= _times(self.in_force)
 
     async def _work(self, seat: Seat) -> None:
+        await self._check_worked()
+        seat.uncommitted_at = seat.uncommitted_at or self._last
+        if self._is_due:
+            await self._check_own(seat, ())
+            self._good |= _times(self.in_force)
+            self._is_due = False
+
+    async def _check_worked(self) -> None:
         self._worker = self._worker or self._turn
         if not self._is_unread and self._is_contested and self._worked:
             self._compare(self._worked, await self._read(), "earlier work had", self._free())
         elif not self._is_unread:
             self._good = {}
-        self._is_unread, seat.uncommitted_at = True, seat.uncommitted_at or self._last
-        if self._is_due:
-            await self._check_own(seat, ())
-            self._good |= _times(self.in_force)
-            self._is_due = False
+        self._is_unread = True
 
     async def _check_own(self, seat: Seat, excused: Container[str]) -> None:
         wanted, times = self.handle.wanted() | seat.wanted(), _times(self.in_force)
@@ -341,6 +346,9 @@ class Sharing:
 
         It also refuses one after which a connection that cannot be replaced would have to be closed.
         """
+        if self._spoils_held() and self._worked and self._is_contested:
+            await self._check_worked()
+            self._good |= _times(self.in_force)
         if self._spoils_held():
             raise self._refusal("another connection has made a lasting setting on one that the application still holds")
         now, free = await self._read(), self._free()
@@ -358,7 +366,7 @@ class Sharing:
                 continue
             is_dropped = all(one.key != change.key for one in change.seat.changes.get(name, ()))
             if not self._lender.is_closed:
-                if name not in self._lender.wanted() and not (change.is_hooked and self._is_unread):
+                if name not in self._lender.wanted() and not (change.is_hooked and (name, change.key) in self._good):
                     return True
             elif is_dropped or has_failed or not (change.is_set_up or change.seat.is_closed):
                 return True

@@ -414,7 +414,6 @@ final class Sharing {
     if (inForce.isEmpty()) {
       return false;
     }
-    boolean isVerified = isUnread;
     boolean isHeld = lender != null && !lender.isFrameworks && !lender.seat.isClosed;
     forEachSince(0, change -> change.hasEnded = true);
     if (hasRolledBack && !settings.isMysql) {
@@ -435,7 +434,7 @@ final class Sharing {
         .filter(one -> !own.containsKey(one.name) || (hasFailed && !isHeld))
         .anyMatch(one ->
             isHeld
-                ? !(one.isHooked && isVerified)
+                ? !(one.isHooked && good.containsKey(one.id()))
                 : !one.isHooked && (hasFailed || !one.seat.isClosed));
   }
 }
