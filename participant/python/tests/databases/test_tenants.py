@@ -112,6 +112,7 @@ def test_tasks_share_one_tenant(notes, driver, hook):
         ("orders", "SELECT tenants.become('red')", "SELECT 1", "shop.owner is 'red'"),
         ("orders", "SELECT ok FROM tenants.become('red') ok", "SELECT tenants.become('blue')", "shop.owner is 'red'"),
         ("stock", "SET @tenant = 'red'", "SELECT @tenant := 'blue'", "@tenant is 'blue', .* had 'red'"),
+        ("stock", "SET @tenant = 1", "INSERT INTO item SELECT @tenant, 0", "@tenant is '1' from other work"),
         ("stock", "USE other", "SELECT 1", "database is 'other' .* has the pool's default"),
     ],
 )

@@ -21,7 +21,7 @@ _SET_CONFIG = re.compile(r"\bset_config\s*\(\s*(?:'([\w.]+)'\s*[,:])?")
 _ONLY_SET_CONFIG = re.compile(r"\s*select\s+(?:pg_catalog\.)?set_config\s*\((?!.*\b(?:select|from)\b)", re.DOTALL)
 _IS_LASTING = re.compile(r"[,>]\s*'?f(?:alse)?'?\s*\)")
 _ASSIGNED = re.compile(r"(?:^\s*set\s|,)\s*(?:session\s+|@@session\.|@@)?(time_zone|sql_mode|@\w+)\s*:?=")
-_ASSIGNED_BY_QUERY = re.compile(r"@\w+(?=\s*:=)|(?<=\binto\s)[@\w\s,]*@\w+")
+_ASSIGNED_BY_QUERY = re.compile(r"@\w+(?=\s*:=)|\binto\s+@\w+(?:\s*,\s*@\w+)*")
 _NOT_CONSTANT = re.compile(r"=[^,]*@|(?<!%)\(")
 _CALL = re.compile(
     r"\s*(?:call\s+|select\s+(?:[\w*]+\s+from\s+)?)(?:\w+\.)?"

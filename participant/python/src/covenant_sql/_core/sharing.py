@@ -222,7 +222,8 @@ class Sharing:
         if found.function or not all(map(self._is_repeat, changes)):
             await self._note()
         self._calls.update(one.key for one in changes if found.function)
-        seat.uncommitted_at = seat.uncommitted_at or self._last * found.works
+        if found.works:
+            seat.uncommitted_at = seat.uncommitted_at or self._last
         return self._put_in_force(changes)
 
     def _is_repeat(self, change: Change) -> bool:
@@ -234,7 +235,8 @@ class Sharing:
         for change in changes:
             change.covered, change.time, self._is_due = self.in_force.get(change.name), tick(), True
             self.in_force[change.name] = change
-            self._taken.update([change.name] * (change.seat is not self.handle))
+            if change.seat is not self.handle:
+                self._taken.add(change.name)
         return changes
 
     async def _note(self) -> None:
@@ -243,7 +245,8 @@ class Sharing:
         if (self._is_unread or self._has_unread_end) and (self._has_handed_over or not self.is_alone):
             now = await self._read()
             self._worked = now if self._is_unread else self._worked
-            self._ended += [now] * (self._has_unread_end and now not in self._ended)
+            if self._has_unread_end and now not in self._ended:
+                self._ended.append(now)
             self._is_unread = self._has_unread_end = False
 
     async def keep_first(self) -> None:
@@ -329,7 +332,8 @@ class Sharing:
             if last.key != (change and change.key) and last.is_real():
                 self._is_unread = self._has_unread_end = False
         for seat in seats:
-            seat.uncommitted_at *= seat.uncommitted_at <= time
+            if seat.uncommitted_at > time:
+                seat.uncommitted_at = 0
             for made in seat.changes.values():
                 while made and made[-1].time > max(time, self._opened_at) and is_expected(made[-1]):
                     made.pop()

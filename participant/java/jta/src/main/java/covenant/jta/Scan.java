@@ -54,7 +54,7 @@ final class Scan {
       compile(
           "(?:^\\s*set\\s|,)\\s*(?:session\\s+|@@session\\.|@@)?(time_zone|sql_mode|@\\w+)\\s*:?=");
   private static final Pattern ASSIGNED_BY_QUERY =
-      compile("(@\\w+(?=\\s*:=)|(?<=\\binto\\s)\\s*@[@\\w\\s,]*)");
+      compile("(@\\w+(?=\\s*:=)|\\binto\\s+@\\w+(?:\\s*,\\s*@\\w+)*)");
   private static final Pattern NOT_CONSTANT = compile("=[^,]*@|\\(");
   private static final Pattern SAVEPOINT =
       compile("(?s)\\s*(savepoint|release|rollback)\\b.*?(\\w+)\\s*");
