@@ -320,6 +320,11 @@ impl Config {
             let form = "postgres://USER@HOST/DATABASE, etcd://HOST:PORT,HOST:PORT/PREFIX without a user (see etcd.user and etcd.tls_dir), or off";
             return Err(invalid("etcd.url", shown, form));
         }
+        if self.etcd.is_exposed() && !self.etcd.insecure && !self.insecure {
+            let way = "a directory with etcd's ca.crt, because etcd is on another machine and anybody between could read and \
+                       forge decisions; or set etcd.insecure = true";
+            return Err(invalid("etcd.tls_dir", &self.etcd.tls_dir, way));
+        }
         within!(sessions.keep_alive_interval_ms, 100, 600_000);
         within!(sessions.keep_alive_timeout_ms, 100, 600_000);
         within!(sessions.max_participants, 1, 1_000_000);

@@ -21,11 +21,13 @@ steps:
     do:
       http: payments
       request: POST /charges
+      repeatable: true
       json: {order: $saga.id, card: $card, amount: $amount}
       refusal-is-stored: true
     undo:
       http: payments
       request: POST /refunds
+      repeatable: true
       json: {order: $saga.id, refunds: $charge.id}
   - name: ship
     pivot: true
@@ -33,4 +35,3 @@ steps:
       http: shipping
       request: POST /shipments
       json: {order: $saga.id, to: $city}
-      repeatable: false

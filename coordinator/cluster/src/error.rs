@@ -35,7 +35,7 @@ pub enum Error {
     /// The store has no log, and this member may not create one. Worth trying again.
     #[error(
         "{0} has no log; waiting for one. `covenant config check` says whether one will be created. For a new cluster \
-         without init = \"once\", start one coordinator with --init; otherwise correct --log"
+         without databases, start one coordinator with --init; otherwise correct --log"
     )]
     NoLog(String),
     /// The store's log is not the replica's, or this version cannot read it.

@@ -1,5 +1,6 @@
 //! The table `[cluster]` of the coordinator's configuration, whose other name is `[etcd]`.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -37,6 +38,8 @@ pub struct Settings {
     pub password_file: String,
     /// A directory with etcd's ca.crt, and tls.crt and tls.key if it asks for them. Turns on TLS.
     pub tls_dir: String,
+    /// Whether the log may travel without TLS to an etcd that is not on this machine.
+    pub insecure: bool,
 }
 
 impl Default for Settings {
@@ -54,6 +57,7 @@ impl Default for Settings {
             user: OFF.into(),
             password_file: OFF.into(),
             tls_dir: OFF.into(),
+            insecure: false,
         }
     }
 }
@@ -84,6 +88,17 @@ impl Settings {
             .into_iter()
             .find(|(_, value)| self.is_postgres() && given(value).is_some());
         found.map(|(key, _)| key)
+    }
+
+    /// Whether the log would travel in clear text to a member of etcd that is not on loopback.
+    #[must_use]
+    pub fn is_exposed(&self) -> bool {
+        let is_loopback = |host: &str| match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(address) => address.to_canonical().is_loopback(),
+            Err(_) => host.eq_ignore_ascii_case("localhost"),
+        };
+        let (members, _) = self.place().unwrap_or_default();
+        given(&self.tls_dir).is_none() && !members.iter().filter_map(http::Uri::host).all(is_loopback)
     }
 
     pub(crate) fn url_with_password_file(&self) -> String {

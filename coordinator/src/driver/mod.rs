@@ -221,7 +221,7 @@ impl Driver {
         let wall = unix_millis();
         self.warn_if_clock_is_behind(wall);
         self.operators.tally.step_retries = self.sagas.machine.counts().retries;
-        self.feed.store.expire(wall);
+        self.feed.expire(wall);
         self.sagas.expiring = true;
         self.update_participants(wall);
         self.settle_delivered_aborts(wall);

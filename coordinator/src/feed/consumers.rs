@@ -75,6 +75,15 @@ impl Consumers {
         self.0.get(name)
     }
 
+    /// The name and the position of the consumer that is furthest behind in the feed.
+    pub(super) fn slowest(&self) -> Option<(&str, u64)> {
+        let positions = self
+            .0
+            .iter()
+            .filter_map(|(name, one)| Some((&**name, one.position?)));
+        positions.min_by_key(|(_, position)| *position)
+    }
+
     pub(super) fn apply(&mut self, record: ConsumerRecord) {
         let Some(change) = record.change else { return };
         let mut consumer = self.0.remove(&record.consumer).unwrap_or_default();

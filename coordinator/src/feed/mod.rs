@@ -28,12 +28,16 @@ use crate::clock::timestamp;
 use crate::config;
 pub(crate) use consumers::{Consumer, Consumers, MAX_CONSUMERS, Reader, Subscribers, id_of};
 use health::Health;
+use store::Header;
 pub(crate) use store::{MAX_GRACE, Store};
 #[cfg(test)]
 pub(crate) use undecided::MAX_TRANSACTION_EVENT_BYTES;
 pub(crate) use undecided::{Undecided, encode};
 
 pub(crate) const CONSUMER_KIND: u8 = Kind::Consumer as u8;
+
+/// The code with which new events are refused while unread ones take all the room.
+pub(crate) const FEED_FULL: &str = "FEED_FULL";
 
 /// A record that is appended but not yet durable.
 enum Appended {
@@ -48,6 +52,8 @@ pub(crate) struct Feed {
     /// The position of the last event that is appended.
     last_position: u64,
     pub(crate) store: Store,
+    /// The oldest event that some consumer had not read at the last look. It spares most commits another look.
+    oldest_unread: Header,
     /// Wakes subscribers with the position of the last durable event.
     pub(crate) newest: watch::Sender<u64>,
     /// Includes changes that are not durable yet, so that each request is checked against all earlier ones.
@@ -73,6 +79,7 @@ impl Feed {
             appended: VecDeque::new(),
             last_position: 0,
             store: Store::open(journal.feed()),
+            oldest_unread: Header::default(),
             newest: watch::Sender::new(0),
             consumers: Consumers::default(),
             changed_at: 0,
@@ -188,6 +195,30 @@ impl Feed {
         if self.store.end() > before {
             self.newest.send_replace(self.store.end());
         }
+    }
+
+    /// Expires old events, and those that all consumers have read if the feed is too large (E8).
+    pub(crate) fn expire(&mut self, wall: UnixMillis) {
+        // A crash may take back an acknowledgement that is not durable.
+        let positions = [&self.consumers, &self.durable_consumers].map(|all| Some(all.slowest()?.1));
+        let read = positions.into_iter().flatten().min().unwrap_or(u64::MAX);
+        self.store.expire(wall, read);
+        self.oldest_unread = self.store.header_or_next(read.min(self.store.end()));
+    }
+
+    /// Why new events must be refused, if they must (E8).
+    pub(crate) fn why_full(&mut self) -> Option<String> {
+        if !self.store.is_full_from(self.oldest_unread) {
+            return None;
+        }
+        let (name, position) = self.consumers.slowest()?;
+        self.oldest_unread = self.store.header_or_next(position);
+        self.store.is_full_from(self.oldest_unread).then(|| {
+            format!(
+                "events that the consumer {name} has not read fill the feed; start it, delete it with `covenant event consumer \
+                 delete`, or raise events.max_bytes"
+            )
+        })
     }
 
     /// Adds all that CONSUMER records store to a checkpoint, and returns the events that so far are only in the log.

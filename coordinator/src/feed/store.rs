@@ -184,8 +184,9 @@ impl Store {
         self.grace_until = self.grace_until.max(Instant::now() + time);
     }
 
-    /// Expires events by age and total size. The next checkpoint deletes them from the disk.
-    pub(crate) fn expire(&mut self, wall: UnixMillis) {
+    /// Expires events by age, and those up to the position `read` also by total size. The next checkpoint deletes them from
+    /// the disk.
+    pub(super) fn expire(&mut self, wall: UnixMillis, read: u64) {
         self.drop_written();
         // A wall clock that jumps ahead must not destroy events.
         let now = wall.min(self.opened.1 + self.opened.0.elapsed().as_millis() as u64);
@@ -193,8 +194,20 @@ impl Store {
         if Instant::now() < self.grace_until {
             (age, bytes) = (age + MAX_GRACE.as_millis() as u64, bytes + bytes / 2);
         }
-        self.start =
-            self.search(|header| now.saturating_sub(header.time) > age || self.bytes_from(header) > bytes);
+        let by_size = self.search(|header| self.bytes_from(header) > bytes).min(read);
+        self.start = self
+            .search(|header| now.saturating_sub(header.time) > age)
+            .max(by_size);
+    }
+
+    /// Whether the events from this one on take all the room.
+    pub(super) fn is_full_from(&self, header: Header) -> bool {
+        self.bytes_from(header) >= self.retention.max_bytes
+    }
+
+    /// The header of the first event after a position, also if that is yet to come.
+    pub(super) fn header_or_next(&self, position: u64) -> Header {
+        self.header(position).unwrap_or(self.next)
     }
 
     /// Locates the events after a position. The subscriber's task does any disk read, outside the loop.
@@ -306,14 +319,16 @@ mod tests {
         let mut store = Store::open(opened.unwrap().journal.feed());
         store.next.time = unix_millis();
         store.lose_up_to(100);
-        store.expire(u64::MAX);
+        store.expire(u64::MAX, u64::MAX);
         assert_eq!(store.start(), 0);
         store.retention.max_bytes = 10 * HEADER_BYTES as u64;
         store.give_grace(MAX_GRACE);
-        store.expire(unix_millis());
+        store.expire(unix_millis(), 40);
+        assert_eq!(store.start(), 40);
+        store.expire(unix_millis(), u64::MAX);
         assert_eq!(store.start(), 85);
         store.grace_until = Instant::now();
-        store.expire(unix_millis());
+        store.expire(unix_millis(), u64::MAX);
         assert_eq!(store.start(), 90);
     }
 }

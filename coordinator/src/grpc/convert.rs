@@ -179,7 +179,8 @@ pub(super) fn millis(field: &str, given: Option<Duration>, default: Millis) -> R
     millis.ok_or_else(|| invalid(field, "it is negative or not a valid duration"))
 }
 
-pub(super) fn transaction(Reported { view, unconfirmed }: &Reported) -> v1::Transaction {
+/// The answer to Execute. Whoever sends that has not committed alone, so a fence is its abort.
+pub(super) fn executed(Reported { view, unconfirmed }: &Reported) -> v1::Transaction {
     v1::Transaction {
         transaction_id: view.transaction_id.as_str().to_owned(),
         xid: view.xid.map(ids::xid),
@@ -200,6 +201,22 @@ pub(super) fn transaction(Reported { view, unconfirmed }: &Reported) -> v1::Tran
         }
         .into(),
     }
+}
+
+/// A transaction for anybody who looks at it. A fence stops only a commit through the coordinator, so ABORTED would deny
+/// one in a single database.
+pub(super) fn transaction(reported: &Reported) -> v1::Transaction {
+    let mut shown = executed(reported);
+    let is_fence =
+        reported.view.aborted == Some(AbortReason::Fence) && shown.outcome() == v1::Outcome::Aborted;
+    if is_fence && xa::may_be_of_library(&shown.transaction_id, None, unix_millis()) {
+        shown.set_outcome(v1::Outcome::Unknown);
+        shown.set_state(v1::TransactionState::Unspecified);
+        "this id is fenced, so it cannot commit through the coordinator any more; but a transaction that writes to only one \
+         database commits without the coordinator"
+            .clone_into(&mut shown.detail);
+    }
+    shown
 }
 
 /// The answer to a caller or an operator who asks about one id. NOT_FOUND would deny a commit in a single database.
@@ -308,7 +325,10 @@ fn reason(reason: &AbortReason, missing_votes: &[Name]) -> v1::AbortReason {
         }
         AbortReason::Caller => ("", "a caller aborted it before the decision"),
         AbortReason::Operator => ("", "an operator aborted it before the decision"),
-        AbortReason::Fence => ("", "it was aborted before it was executed"),
+        AbortReason::Fence => (
+            "",
+            "it was fenced before the coordinator got a request to commit it",
+        ),
     };
     v1::AbortReason {
         code: reason.code().to_owned(),

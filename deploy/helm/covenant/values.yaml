@@ -88,6 +88,8 @@ backup:
   nextWithin: ""
   # How many are kept. Older ones are deleted only after a backup has succeeded.
   keep: 7
+  # The other schemas on a server of MySQL or MariaDB to which no transaction writes. A backup refuses to omit any other.
+  leaveOut: []
   # Other logins for the dumps, in the form of `databases`.
   databases: {}
   resources: { requests: { cpu: 100m, memory: 256Mi } }

@@ -8,6 +8,7 @@ steps:
     do:
       http: adyen
       request: POST /payments
+      repeatable: true
       json:
         merchantAccount: $merchant
         reference: $step.key
@@ -31,6 +32,7 @@ steps:
       # A reversal cancels the payment, or refunds it if anybody has captured it.
       http: adyen
       request: POST /payments/$authorise.pspReference/reversals
+      repeatable: true
       json: {merchantAccount: $merchant, reference: $step.key}
       pending-if: {status: received}
   - name: capture
@@ -38,6 +40,7 @@ steps:
     do:
       http: adyen
       request: POST /payments/$authorise.pspReference/captures
+      repeatable: true
       json: {merchantAccount: $merchant, reference: $step.key, amount: {currency: USD, value: $cents}}
       pending-if: {status: received}
   - name: ship

@@ -8,6 +8,7 @@ steps:
     do:
       http: paypal
       request: POST /v2/checkout/orders/$order/authorize
+      repeatable: true
       json: {}
       repeat-within: 5h
       # An order that may have taken money counts as done, so that it gets its undo. That includes an authorization which
@@ -25,6 +26,7 @@ steps:
     undo:
       http: paypal
       request: POST /v2/payments/authorizations/$authorise.purchase_units[0].payments.authorizations[0].id/void
+      repeatable: true
       json: {}
       # A void succeeds after a partial capture, and fails after a refund. Only the order shows whether the money is back.
       done: [200, 422]
@@ -49,6 +51,7 @@ steps:
     do:
       http: paypal
       request: POST /v2/payments/authorizations/$authorise.purchase_units[0].payments.authorizations[0].id/capture
+      repeatable: true
       json: {final_capture: true}
       # If somebody has refunded it meanwhile, nothing is shipped. The undo of authorise finds any money that is left.
       done-if: {status: COMPLETED}
@@ -58,6 +61,7 @@ steps:
     undo:
       http: paypal
       request: POST /v2/payments/captures/$capture.id/refund
+      repeatable: true
       json: {}
       done-if: {status: COMPLETED}
       refused-if: {status: [CANCELLED, FAILED]}

@@ -7,6 +7,7 @@ steps:
     do:
       http: stripe
       request: POST /v1/payment_intents
+      repeatable: true
       form:
         amount: $cents
         currency: usd
@@ -26,6 +27,7 @@ steps:
     undo:
       http: stripe
       request: POST /v1/payment_intents/$authorise.id/cancel
+      repeatable: true
       refusal-is-stored: true
       # A captured payment cannot be cancelled, even after its refund. Only the payment shows whether the money is back.
       done: [200, 400]
@@ -46,6 +48,7 @@ steps:
     do:
       http: stripe
       request: POST /v1/payment_intents/$authorise.id/capture
+      repeatable: true
       refusal-is-stored: true
       done-if: {status: succeeded}
       refused-if: {status: [canceled, requires_capture, requires_action, requires_confirmation, requires_payment_method]}
@@ -54,6 +57,7 @@ steps:
     undo:
       http: stripe
       request: POST /v1/refunds
+      repeatable: true
       form: {payment_intent: $authorise.id}
       refusal-is-stored: true
       done-if: {status: succeeded}

@@ -6,6 +6,7 @@ use crate::Database;
 use crate::activity::Activity;
 use crate::coordinator::Coordinator;
 use crate::neighbours::Neighbours;
+use crate::triggers::Triggers;
 
 pub(crate) struct Context {
     pub(crate) database: Database,
@@ -16,4 +17,6 @@ pub(crate) struct Context {
     pub(crate) neighbours: Neighbours,
     /// Whether the database has been in use lately.
     pub(crate) activity: Activity,
+    /// The commits that a new trigger may have missed. Only MariaDB has any.
+    pub(crate) triggers: Triggers,
 }

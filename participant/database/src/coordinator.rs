@@ -279,6 +279,7 @@ impl Coordinator {
         logs: Vec<v1::OtherLog>,
         evidence: Vec<v1::LogEvidence>,
         first: bool,
+        superseded: bool,
     ) -> Result<Option<v1::CompareLogsResponse>, Error> {
         let database = self.name.to_string();
         let older = v1::ReportOtherLogsRequest {
@@ -292,6 +293,7 @@ impl Coordinator {
             report,
             evidence,
             log,
+            superseded,
         }));
         if let Some(answer) = self.call_if_known(call).await? {
             return Ok(Some(answer));
@@ -326,6 +328,18 @@ impl Coordinator {
         let mut service = EvidenceServiceClient::new(self.channel.clone());
         let answer = self.call(service.release_proofs(self.request(request))).await?;
         Ok(partners::read_release(&answer, proofs.len()))
+    }
+
+    /// Has the coordinator list commits that a new trigger may have missed.
+    pub(crate) async fn report_untriggered(&self, branches: &[XaId]) -> Result<(), Error> {
+        let request = v1::ReportUntriggeredRequest {
+            database: self.name.to_string(),
+            xa_ids: branches.iter().map(ToString::to_string).collect(),
+        };
+        let mut service = EvidenceServiceClient::new(self.channel.clone());
+        self.call(service.report_untriggered(self.request(request)))
+            .await
+            .map(drop)
     }
 
     /// One page of the commits that the database must have. `None` if the coordinator is too old to list them.

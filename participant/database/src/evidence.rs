@@ -1,8 +1,8 @@
 //! Reads and writes the rows in the agent's table `mark` that count only when a coordinator's log is lost (A10, A23).
 //!
 //! A *partner's* row sums up the commits that this database has shared with another, and whose proof rows it has
-//! deleted. A *closed* log has been replaced, and an operator has settled what followed. These rows reuse the columns
-//! of the agent's own row, because a new column would keep older agents out.
+//! deleted. A *closed* log has been replaced, and an operator has settled what followed. A *superseded* one has been restored,
+//! and its successor has committed here (A29). These rows reuse the columns of the agent's own row, because a new column would keep older agents out.
 
 use covenant_agent::Marks;
 use covenant_agent::progress::{Coverage, Partner, Partners, Row};
@@ -30,6 +30,10 @@ impl Tables {
     /// The key of the row that says that the log is closed.
     fn closed_tag(self) -> String {
         format!("x{:.11}", self.tag.to_string())
+    }
+
+    fn superseded_tag(self) -> String {
+        format!("r{:.11}", self.tag.to_string())
     }
 
     /// Reads all these rows for this log. What has no row gets its default.
@@ -94,11 +98,34 @@ impl Tables {
 
     /// Notes that the log is closed for as long as its marks have this time.
     pub(crate) async fn close(self, connection: &mut Connection, stored: UnixMillis) -> Result<(), Error> {
-        let (prefix, tag, or_else) = (connection.prefix(), self.closed_tag(), or_else(connection));
+        self.note_time(connection, &self.closed_tag(), stored).await
+    }
+
+    /// Notes that the log is superseded for as long as its marks have their present time.
+    pub(crate) async fn supersede(self, connection: &mut Connection) -> Result<(), Error> {
+        let stored = self.time_of(connection, &self.clock_tag()).await?.unwrap_or(0);
+        self.note_time(connection, &self.superseded_tag(), stored).await
+    }
+
+    pub(crate) async fn is_superseded(self, connection: &mut Connection) -> Result<bool, Error> {
+        let Some(then) = self.time_of(connection, &self.superseded_tag()).await? else {
+            return Ok(false);
+        };
+        Ok(self.time_of(connection, &self.clock_tag()).await?.unwrap_or(0) == then)
+    }
+
+    async fn time_of(self, connection: &mut Connection, tag: &str) -> Result<Option<UnixMillis>, Error> {
+        let (prefix, log) = (connection.prefix(), self.log.0);
+        let read =
+            format!("SELECT log_position FROM {prefix}mark WHERE tag = '{tag}' AND log = '{log:032x}'");
+        Ok(connection.rows(&read).await?.concat().concat().parse().ok())
+    }
+
+    async fn note_time(self, connection: &mut Connection, tag: &str, time: UnixMillis) -> Result<(), Error> {
+        let (prefix, log, or_else) = (connection.prefix(), self.log.0, or_else(connection));
         let write = format!(
             "INSERT INTO {prefix}mark (tag, log, incarnation, bits, log_position) \
-             VALUES ('{tag}', '{:032x}', 0, 0, {stored}) {or_else} log_position = {stored}",
-            self.log.0
+             VALUES ('{tag}', '{log:032x}', 0, 0, {time}) {or_else} log_position = {time}"
         );
         connection.execute(&write).await
     }

@@ -59,6 +59,9 @@ pub(crate) struct Admitted {
     pub(crate) max_silence: Duration,
     /// Whether the database has worked with another coordinator's log, or with an earlier one.
     pub(crate) has_other_logs: bool,
+    /// The logs from whose backups the coordinator's was restored. Its first commit here supersedes them.
+    pub(crate) former: Vec<Lineage>,
+    pub(crate) is_mariadb: bool,
     pub(crate) connection: Connection,
     /// The server that the connection leads to.
     pub(crate) instance: Instance,
@@ -114,6 +117,8 @@ pub(crate) async fn join(agent: &Context, log: Log, memory: &mut Memory) -> Resu
         progress,
         max_silence: log.max_silence,
         has_other_logs: servers.has_other_logs,
+        former: log.former.clone(),
+        is_mariadb: servers.server.starts_with("MariaDB"),
         connection,
         instance,
         place,
@@ -214,9 +219,10 @@ impl Steps<Error> for Servers<'_> {
         let OtherLogs { logs, evidence } =
             other_logs::read(self.connection()?, database, tables, now).await?;
         self.has_other_logs = !logs.is_empty();
+        let is_superseded = self.has_other_logs && tables.is_superseded(self.connection()?).await?;
         let answer = self
             .coordinator
-            .compare_logs(tables.log, logs, evidence, is_first);
+            .compare_logs(tables.log, logs, evidence, is_first, is_superseded);
         Ok(answer
             .await?
             .and_then(|answer| answer.start)

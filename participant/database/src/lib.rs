@@ -32,6 +32,7 @@
 mod access;
 mod activity;
 mod blockers;
+mod chain;
 mod commands;
 mod connection;
 mod context;
@@ -60,10 +61,12 @@ pub mod snapshot;
 mod state;
 mod supervisor;
 mod tables;
+mod triggers;
 mod waits;
 
 pub use access::Tester;
 pub use coordinator::Route;
+pub use covenant_losses::MAX_DATABASES;
 pub use database::Database;
 pub use error::Error;
 pub use problem::{Checked, Problem};

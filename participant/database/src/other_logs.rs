@@ -139,10 +139,10 @@ pub(crate) async fn report_again(
     let mut open =
         Vec::from_iter(open.filter_map(|(one, _)| Some((ids::from_lineage(one.log?), stored(one)))));
     // The next thorough sweep tries again.
-    let is_first = false;
+    let (is_first, is_superseded) = (false, false);
     let closed = agent
         .coordinator
-        .compare_logs(tables.log, logs, evidence, is_first);
+        .compare_logs(tables.log, logs, evidence, is_first, is_superseded);
     let closed = closed.await.ok().flatten().unwrap_or_default().closed;
     open.retain(|(log, _)| closed.contains(&ids::lineage(*log)));
     Ok(open)

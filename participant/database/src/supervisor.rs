@@ -60,6 +60,7 @@ impl Handle {
             neighbours: Neighbours::of(&database, Purpose::Agent),
             database,
             activity: Activity::idle(),
+            triggers: Default::default(),
         });
         let (commands, received) = mpsc::channel(MAX_WAITING_COMMANDS);
         let (states, state) = watch::channel(State::Waiting);

@@ -11,9 +11,9 @@ use covenant_agent::xa::{Tag, XaId};
 use covenant_agent::{BranchId, Marks};
 use covenant_rules::{Floor, Incarnation, Lineage, UnixMillis};
 
-use crate::Error;
 use crate::connection::Connection;
 use crate::reads::{Finished, Listed, Proofs, RowKey, START, marks};
+use crate::{Error, chain};
 
 /// The most overdue proofs that one sweep reads, newest first.
 pub(crate) const MAX_SCANNED_PROOFS: usize = 100_000;
@@ -218,13 +218,16 @@ impl Tables {
             (or_else(connection), stored.position, stored.low_water);
         let Coverage { from, until } = coverage.unwrap_or_default();
         let [a, b, c, d] = [from.counter, from.seq, until.counter, until.seq];
-        let write = format!(
+        let mut write = format!(
             "UPDATE {prefix}mark SET low_counter = {counter}, low_seq = {seq} \
              WHERE {key} AND (low_counter, low_seq) < ({counter}, {seq}); \
              UPDATE {prefix}mark SET log_position = {position} WHERE {key} AND log_position < {position}; \
              INSERT INTO {prefix}mark (tag, log, {START}) VALUES ('{clock}', '{log:032x}', 0, 0, {now}, {a}, {b}, {c}, {d}) \
              {or_else} log_position = {now}, low_counter = {a}, low_seq = {b}, promised_counter = {c}, promised_seq = {d}"
         );
+        if let Connection::MySql(_) = connection {
+            write = format!("{write}; {}", chain::advance(self.tag));
+        }
         connection.execute(&write).await
     }
 

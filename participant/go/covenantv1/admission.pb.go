@@ -325,7 +325,9 @@ type CompareLogsRequest struct {
 	// One for each log of the report, in the same order.
 	Evidence []*LogEvidence `protobuf:"bytes,2,rep,name=evidence,proto3" json:"evidence,omitempty"`
 	// The log that the agent takes for the coordinator's own. Any other coordinator answers UNAVAILABLE.
-	Log           *Lineage `protobuf:"bytes,3,opt,name=log,proto3" json:"log,omitempty"`
+	Log *Lineage `protobuf:"bytes,3,opt,name=log,proto3" json:"log,omitempty"`
+	// Whether a log that was restored from that one has committed in the database since it last did (A29).
+	Superseded    bool `protobuf:"varint,4,opt,name=superseded,proto3" json:"superseded,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -379,6 +381,13 @@ func (x *CompareLogsRequest) GetLog() *Lineage {
 		return x.Log
 	}
 	return nil
+}
+
+func (x *CompareLogsRequest) GetSuperseded() bool {
+	if x != nil {
+		return x.Superseded
+	}
+	return false
 }
 
 // What the database must store.
@@ -719,6 +728,98 @@ func (x *ReleaseProofsResponse) GetPartners() []*Partner {
 	return nil
 }
 
+// Branches that may have been prepared while a trigger was created, and have committed since.
+type ReportUntriggeredRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The agent's name.
+	Database string `protobuf:"bytes,1,opt,name=database,proto3" json:"database,omitempty"`
+	// The XA ids of at most 500 branches.
+	XaIds         []string `protobuf:"bytes,2,rep,name=xa_ids,json=xaIds,proto3" json:"xa_ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportUntriggeredRequest) Reset() {
+	*x = ReportUntriggeredRequest{}
+	mi := &file_covenant_v1_admission_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportUntriggeredRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportUntriggeredRequest) ProtoMessage() {}
+
+func (x *ReportUntriggeredRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_admission_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportUntriggeredRequest.ProtoReflect.Descriptor instead.
+func (*ReportUntriggeredRequest) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_admission_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ReportUntriggeredRequest) GetDatabase() string {
+	if x != nil {
+		return x.Database
+	}
+	return ""
+}
+
+func (x *ReportUntriggeredRequest) GetXaIds() []string {
+	if x != nil {
+		return x.XaIds
+	}
+	return nil
+}
+
+// Says only that they are listed.
+type ReportUntriggeredResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportUntriggeredResponse) Reset() {
+	*x = ReportUntriggeredResponse{}
+	mi := &file_covenant_v1_admission_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportUntriggeredResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportUntriggeredResponse) ProtoMessage() {}
+
+func (x *ReportUntriggeredResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_admission_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportUntriggeredResponse.ProtoReflect.Descriptor instead.
+func (*ReportUntriggeredResponse) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_admission_proto_rawDescGZIP(), []int{12}
+}
+
 var File_covenant_v1_admission_proto protoreflect.FileDescriptor
 
 const file_covenant_v1_admission_proto_rawDesc = "" +
@@ -741,11 +842,14 @@ const file_covenant_v1_admission_proto_rawDesc = "" +
 	"\vhas_commits\x18\x04 \x01(\bR\n" +
 	"hasCommits\x12\x16\n" +
 	"\x06proven\x18\x05 \x03(\tR\x06proven\x12\x1a\n" +
-	"\bprepared\x18\x06 \x03(\tR\bprepared\"\xaf\x01\n" +
+	"\bprepared\x18\x06 \x03(\tR\bprepared\"\xcf\x01\n" +
 	"\x12CompareLogsRequest\x12;\n" +
 	"\x06report\x18\x01 \x01(\v2#.covenant.v1.ReportOtherLogsRequestR\x06report\x124\n" +
 	"\bevidence\x18\x02 \x03(\v2\x18.covenant.v1.LogEvidenceR\bevidence\x12&\n" +
-	"\x03log\x18\x03 \x01(\v2\x14.covenant.v1.LineageR\x03log\"s\n" +
+	"\x03log\x18\x03 \x01(\v2\x14.covenant.v1.LineageR\x03log\x12\x1e\n" +
+	"\n" +
+	"superseded\x18\x04 \x01(\bR\n" +
+	"superseded\"s\n" +
 	"\x13CompareLogsResponse\x12,\n" +
 	"\x06closed\x18\x01 \x03(\v2\x14.covenant.v1.LineageR\x06closed\x12.\n" +
 	"\x05start\x18\x02 \x01(\v2\x18.covenant.v1.IncarnationR\x05start\"\xaa\x01\n" +
@@ -770,13 +874,18 @@ const file_covenant_v1_admission_proto_rawDesc = "" +
 	"\x15ReleaseProofsResponse\x12\x1a\n" +
 	"\breleased\x18\x01 \x03(\rR\breleased\x12\x18\n" +
 	"\aunknown\x18\x02 \x03(\rR\aunknown\x120\n" +
-	"\bpartners\x18\x03 \x03(\v2\x14.covenant.v1.PartnerR\bpartners2\xbc\x01\n" +
+	"\bpartners\x18\x03 \x03(\v2\x14.covenant.v1.PartnerR\bpartners\"M\n" +
+	"\x18ReportUntriggeredRequest\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x15\n" +
+	"\x06xa_ids\x18\x02 \x03(\tR\x05xaIds\"\x1b\n" +
+	"\x19ReportUntriggeredResponse2\xbc\x01\n" +
 	"\x10AdmissionService\x12J\n" +
 	"\tGetHolder\x12\x1d.covenant.v1.GetHolderRequest\x1a\x1e.covenant.v1.GetHolderResponse\x12\\\n" +
-	"\x0fReportOtherLogs\x12#.covenant.v1.ReportOtherLogsRequest\x1a$.covenant.v1.ReportOtherLogsResponse2\xbb\x01\n" +
+	"\x0fReportOtherLogs\x12#.covenant.v1.ReportOtherLogsRequest\x1a$.covenant.v1.ReportOtherLogsResponse2\x9f\x02\n" +
 	"\x0fEvidenceService\x12P\n" +
 	"\vCompareLogs\x12\x1f.covenant.v1.CompareLogsRequest\x1a .covenant.v1.CompareLogsResponse\x12V\n" +
-	"\rReleaseProofs\x12!.covenant.v1.ReleaseProofsRequest\x1a\".covenant.v1.ReleaseProofsResponseB[\n" +
+	"\rReleaseProofs\x12!.covenant.v1.ReleaseProofsRequest\x1a\".covenant.v1.ReleaseProofsResponse\x12b\n" +
+	"\x11ReportUntriggered\x12%.covenant.v1.ReportUntriggeredRequest\x1a&.covenant.v1.ReportUntriggeredResponseB[\n" +
 	"\vcovenant.v1B\x13AdmissionOuterClassZ7covenant.example/covenant.git/participant/go/covenantv1b\x06proto3"
 
 var (
@@ -791,50 +900,54 @@ func file_covenant_v1_admission_proto_rawDescGZIP() []byte {
 	return file_covenant_v1_admission_proto_rawDescData
 }
 
-var file_covenant_v1_admission_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_covenant_v1_admission_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_covenant_v1_admission_proto_goTypes = []any{
-	(*GetHolderRequest)(nil),        // 0: covenant.v1.GetHolderRequest
-	(*GetHolderResponse)(nil),       // 1: covenant.v1.GetHolderResponse
-	(*ReportOtherLogsRequest)(nil),  // 2: covenant.v1.ReportOtherLogsRequest
-	(*ReportOtherLogsResponse)(nil), // 3: covenant.v1.ReportOtherLogsResponse
-	(*OtherLog)(nil),                // 4: covenant.v1.OtherLog
-	(*CompareLogsRequest)(nil),      // 5: covenant.v1.CompareLogsRequest
-	(*CompareLogsResponse)(nil),     // 6: covenant.v1.CompareLogsResponse
-	(*LogEvidence)(nil),             // 7: covenant.v1.LogEvidence
-	(*Partner)(nil),                 // 8: covenant.v1.Partner
-	(*ReleaseProofsRequest)(nil),    // 9: covenant.v1.ReleaseProofsRequest
-	(*ReleaseProofsResponse)(nil),   // 10: covenant.v1.ReleaseProofsResponse
-	(*Lineage)(nil),                 // 11: covenant.v1.Lineage
-	(*Floor)(nil),                   // 12: covenant.v1.Floor
-	(*timestamppb.Timestamp)(nil),   // 13: google.protobuf.Timestamp
-	(*Incarnation)(nil),             // 14: covenant.v1.Incarnation
+	(*GetHolderRequest)(nil),          // 0: covenant.v1.GetHolderRequest
+	(*GetHolderResponse)(nil),         // 1: covenant.v1.GetHolderResponse
+	(*ReportOtherLogsRequest)(nil),    // 2: covenant.v1.ReportOtherLogsRequest
+	(*ReportOtherLogsResponse)(nil),   // 3: covenant.v1.ReportOtherLogsResponse
+	(*OtherLog)(nil),                  // 4: covenant.v1.OtherLog
+	(*CompareLogsRequest)(nil),        // 5: covenant.v1.CompareLogsRequest
+	(*CompareLogsResponse)(nil),       // 6: covenant.v1.CompareLogsResponse
+	(*LogEvidence)(nil),               // 7: covenant.v1.LogEvidence
+	(*Partner)(nil),                   // 8: covenant.v1.Partner
+	(*ReleaseProofsRequest)(nil),      // 9: covenant.v1.ReleaseProofsRequest
+	(*ReleaseProofsResponse)(nil),     // 10: covenant.v1.ReleaseProofsResponse
+	(*ReportUntriggeredRequest)(nil),  // 11: covenant.v1.ReportUntriggeredRequest
+	(*ReportUntriggeredResponse)(nil), // 12: covenant.v1.ReportUntriggeredResponse
+	(*Lineage)(nil),                   // 13: covenant.v1.Lineage
+	(*Floor)(nil),                     // 14: covenant.v1.Floor
+	(*timestamppb.Timestamp)(nil),     // 15: google.protobuf.Timestamp
+	(*Incarnation)(nil),               // 16: covenant.v1.Incarnation
 }
 var file_covenant_v1_admission_proto_depIdxs = []int32{
-	11, // 0: covenant.v1.GetHolderResponse.identity:type_name -> covenant.v1.Lineage
+	13, // 0: covenant.v1.GetHolderResponse.identity:type_name -> covenant.v1.Lineage
 	4,  // 1: covenant.v1.ReportOtherLogsRequest.logs:type_name -> covenant.v1.OtherLog
-	11, // 2: covenant.v1.OtherLog.log:type_name -> covenant.v1.Lineage
-	12, // 3: covenant.v1.OtherLog.low_water:type_name -> covenant.v1.Floor
-	13, // 4: covenant.v1.OtherLog.stored:type_name -> google.protobuf.Timestamp
+	13, // 2: covenant.v1.OtherLog.log:type_name -> covenant.v1.Lineage
+	14, // 3: covenant.v1.OtherLog.low_water:type_name -> covenant.v1.Floor
+	15, // 4: covenant.v1.OtherLog.stored:type_name -> google.protobuf.Timestamp
 	2,  // 5: covenant.v1.CompareLogsRequest.report:type_name -> covenant.v1.ReportOtherLogsRequest
 	7,  // 6: covenant.v1.CompareLogsRequest.evidence:type_name -> covenant.v1.LogEvidence
-	11, // 7: covenant.v1.CompareLogsRequest.log:type_name -> covenant.v1.Lineage
-	11, // 8: covenant.v1.CompareLogsResponse.closed:type_name -> covenant.v1.Lineage
-	14, // 9: covenant.v1.CompareLogsResponse.start:type_name -> covenant.v1.Incarnation
-	12, // 10: covenant.v1.LogEvidence.partners_since:type_name -> covenant.v1.Floor
+	13, // 7: covenant.v1.CompareLogsRequest.log:type_name -> covenant.v1.Lineage
+	13, // 8: covenant.v1.CompareLogsResponse.closed:type_name -> covenant.v1.Lineage
+	16, // 9: covenant.v1.CompareLogsResponse.start:type_name -> covenant.v1.Incarnation
+	14, // 10: covenant.v1.LogEvidence.partners_since:type_name -> covenant.v1.Floor
 	8,  // 11: covenant.v1.LogEvidence.partners:type_name -> covenant.v1.Partner
-	12, // 12: covenant.v1.Partner.mark:type_name -> covenant.v1.Floor
-	12, // 13: covenant.v1.ReleaseProofsRequest.low_water:type_name -> covenant.v1.Floor
+	14, // 12: covenant.v1.Partner.mark:type_name -> covenant.v1.Floor
+	14, // 13: covenant.v1.ReleaseProofsRequest.low_water:type_name -> covenant.v1.Floor
 	8,  // 14: covenant.v1.ReleaseProofsResponse.partners:type_name -> covenant.v1.Partner
 	0,  // 15: covenant.v1.AdmissionService.GetHolder:input_type -> covenant.v1.GetHolderRequest
 	2,  // 16: covenant.v1.AdmissionService.ReportOtherLogs:input_type -> covenant.v1.ReportOtherLogsRequest
 	5,  // 17: covenant.v1.EvidenceService.CompareLogs:input_type -> covenant.v1.CompareLogsRequest
 	9,  // 18: covenant.v1.EvidenceService.ReleaseProofs:input_type -> covenant.v1.ReleaseProofsRequest
-	1,  // 19: covenant.v1.AdmissionService.GetHolder:output_type -> covenant.v1.GetHolderResponse
-	3,  // 20: covenant.v1.AdmissionService.ReportOtherLogs:output_type -> covenant.v1.ReportOtherLogsResponse
-	6,  // 21: covenant.v1.EvidenceService.CompareLogs:output_type -> covenant.v1.CompareLogsResponse
-	10, // 22: covenant.v1.EvidenceService.ReleaseProofs:output_type -> covenant.v1.ReleaseProofsResponse
-	19, // [19:23] is the sub-list for method output_type
-	15, // [15:19] is the sub-list for method input_type
+	11, // 19: covenant.v1.EvidenceService.ReportUntriggered:input_type -> covenant.v1.ReportUntriggeredRequest
+	1,  // 20: covenant.v1.AdmissionService.GetHolder:output_type -> covenant.v1.GetHolderResponse
+	3,  // 21: covenant.v1.AdmissionService.ReportOtherLogs:output_type -> covenant.v1.ReportOtherLogsResponse
+	6,  // 22: covenant.v1.EvidenceService.CompareLogs:output_type -> covenant.v1.CompareLogsResponse
+	10, // 23: covenant.v1.EvidenceService.ReleaseProofs:output_type -> covenant.v1.ReleaseProofsResponse
+	12, // 24: covenant.v1.EvidenceService.ReportUntriggered:output_type -> covenant.v1.ReportUntriggeredResponse
+	20, // [20:25] is the sub-list for method output_type
+	15, // [15:20] is the sub-list for method input_type
 	15, // [15:15] is the sub-list for extension type_name
 	15, // [15:15] is the sub-list for extension extendee
 	0,  // [0:15] is the sub-list for field type_name
@@ -852,7 +965,7 @@ func file_covenant_v1_admission_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_covenant_v1_admission_proto_rawDesc), len(file_covenant_v1_admission_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

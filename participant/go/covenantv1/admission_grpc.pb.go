@@ -171,8 +171,9 @@ var AdmissionService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	EvidenceService_CompareLogs_FullMethodName   = "/covenant.v1.EvidenceService/CompareLogs"
-	EvidenceService_ReleaseProofs_FullMethodName = "/covenant.v1.EvidenceService/ReleaseProofs"
+	EvidenceService_CompareLogs_FullMethodName       = "/covenant.v1.EvidenceService/CompareLogs"
+	EvidenceService_ReleaseProofs_FullMethodName     = "/covenant.v1.EvidenceService/ReleaseProofs"
+	EvidenceService_ReportUntriggered_FullMethodName = "/covenant.v1.EvidenceService/ReportUntriggered"
 )
 
 // EvidenceServiceClient is the client API for EvidenceService service.
@@ -185,6 +186,8 @@ type EvidenceServiceClient interface {
 	CompareLogs(ctx context.Context, in *CompareLogsRequest, opts ...grpc.CallOption) (*CompareLogsResponse, error)
 	// Says which proofs are no longer needed, and what the database must store in their place (A10).
 	ReleaseProofs(ctx context.Context, in *ReleaseProofsRequest, opts ...grpc.CallOption) (*ReleaseProofsResponse, error)
+	// Lists commits that a new trigger may have missed (A28). The answer comes when their entries are durable.
+	ReportUntriggered(ctx context.Context, in *ReportUntriggeredRequest, opts ...grpc.CallOption) (*ReportUntriggeredResponse, error)
 }
 
 type evidenceServiceClient struct {
@@ -215,6 +218,16 @@ func (c *evidenceServiceClient) ReleaseProofs(ctx context.Context, in *ReleasePr
 	return out, nil
 }
 
+func (c *evidenceServiceClient) ReportUntriggered(ctx context.Context, in *ReportUntriggeredRequest, opts ...grpc.CallOption) (*ReportUntriggeredResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReportUntriggeredResponse)
+	err := c.cc.Invoke(ctx, EvidenceService_ReportUntriggered_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // EvidenceServiceServer is the server API for EvidenceService service.
 // All implementations must embed UnimplementedEvidenceServiceServer
 // for forward compatibility.
@@ -225,6 +238,8 @@ type EvidenceServiceServer interface {
 	CompareLogs(context.Context, *CompareLogsRequest) (*CompareLogsResponse, error)
 	// Says which proofs are no longer needed, and what the database must store in their place (A10).
 	ReleaseProofs(context.Context, *ReleaseProofsRequest) (*ReleaseProofsResponse, error)
+	// Lists commits that a new trigger may have missed (A28). The answer comes when their entries are durable.
+	ReportUntriggered(context.Context, *ReportUntriggeredRequest) (*ReportUntriggeredResponse, error)
 	mustEmbedUnimplementedEvidenceServiceServer()
 }
 
@@ -240,6 +255,9 @@ func (UnimplementedEvidenceServiceServer) CompareLogs(context.Context, *CompareL
 }
 func (UnimplementedEvidenceServiceServer) ReleaseProofs(context.Context, *ReleaseProofsRequest) (*ReleaseProofsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReleaseProofs not implemented")
+}
+func (UnimplementedEvidenceServiceServer) ReportUntriggered(context.Context, *ReportUntriggeredRequest) (*ReportUntriggeredResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportUntriggered not implemented")
 }
 func (UnimplementedEvidenceServiceServer) mustEmbedUnimplementedEvidenceServiceServer() {}
 func (UnimplementedEvidenceServiceServer) testEmbeddedByValue()                         {}
@@ -298,6 +316,24 @@ func _EvidenceService_ReleaseProofs_Handler(srv interface{}, ctx context.Context
 	return interceptor(ctx, in, info, handler)
 }
 
+func _EvidenceService_ReportUntriggered_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportUntriggeredRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(EvidenceServiceServer).ReportUntriggered(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: EvidenceService_ReportUntriggered_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(EvidenceServiceServer).ReportUntriggered(ctx, req.(*ReportUntriggeredRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // EvidenceService_ServiceDesc is the grpc.ServiceDesc for EvidenceService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -312,6 +348,10 @@ var EvidenceService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReleaseProofs",
 			Handler:    _EvidenceService_ReleaseProofs_Handler,
+		},
+		{
+			MethodName: "ReportUntriggered",
+			Handler:    _EvidenceService_ReportUntriggered_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

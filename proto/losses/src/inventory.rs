@@ -144,7 +144,7 @@ impl Losses {
                 Kind::Unlisted(mark) | Kind::Expired(mark) => {
                     mark < inventory.low_water || is_old_copy && mark != inventory.low_water
                 }
-                Kind::Suspected | Kind::Behind(_) | Kind::Replaced(_) => true,
+                Kind::Suspected | Kind::Untriggered | Kind::Behind(_) | Kind::Replaced(_) => true,
             };
             let withdrawn = is_checked || (inventory.has_acknowledged && !is_old_copy);
             (withdrawn || !is_old_copy).then(|| LossRecord {

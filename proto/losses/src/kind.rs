@@ -7,13 +7,15 @@
 use covenant_proto::v1::Loss;
 use covenant_rules::{Floor, Lineage};
 
-/// What an entry of the list stands for. All but the first two are a *time range*, whose commits cannot be named.
+/// What an entry of the list stands for. All but the first three are a *time range*, whose commits cannot be named.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// The log has this commit, and the database certainly lacks it.
     Lost,
     /// A lost log had this commit. Another database has its proof, and this one has no trace of it.
     Suspected,
+    /// The database has this commit, but a new trigger may have missed its rows, so a tool may have dropped them.
+    Untriggered,
     /// The database has gone back to this low-water mark, and lacks more commits than the list has room for.
     Unlisted(Floor),
     /// The database has gone back to this low-water mark, and the oldest outcomes above it are gone.
@@ -36,6 +38,7 @@ impl Kind {
         let log = |text| u64::from_str_radix(text, 16).ok();
         let range = match loss.id.split_once('-') {
             _ if loss.until.is_none() => return Self::Lost,
+            _ if loss.detail == UNTRIGGERED => return Self::Untriggered,
             Some(("unlisted", rest)) => mark(rest).map(Self::Unlisted),
             Some(("unknown", rest)) => mark(rest).map(Self::Expired),
             Some(("older", rest)) => log(rest).map(Self::Behind),
@@ -56,7 +59,7 @@ impl Kind {
     /// The id of a time range. It is empty for a commit, whose entry has its transaction's id.
     pub(crate) fn id(self) -> String {
         match self {
-            Self::Lost | Self::Suspected => String::new(),
+            Self::Lost | Self::Suspected | Self::Untriggered => String::new(),
             Self::Unlisted(Floor { counter, seq }) => format!("unlisted-{counter}.{seq}"),
             Self::Expired(Floor { counter, seq }) => format!("unknown-{counter}.{seq}"),
             Self::Behind(log) => format!("older-{log:016x}"),
@@ -69,6 +72,7 @@ impl Kind {
         let detail = match self {
             Self::Lost => "",
             Self::Suspected => SUSPECTED,
+            Self::Untriggered => UNTRIGGERED,
             Self::Unlisted(_) => UNLISTED,
             Self::Expired(_) => EXPIRED,
             Self::Behind(_) => NEWER_MARKS,
@@ -123,6 +127,8 @@ impl Comparisons {
 }
 
 const SUSPECTED: &str = "the log has lost this commit, and this database has no trace of it; check whether the transaction used it";
+const UNTRIGGERED: &str = "a trigger was created while its branch may have been prepared, and would have missed its rows; if an \
+    online schema change ran then, check that they are still there";
 const UNLISTED: &str = "it lacks more commits than the list can hold; `covenant tx list --state committed` has those of this time";
 const EXPIRED: &str = "it may also lack commits from the time of its copy until this time, whose outcomes have expired or were \
     lost; compare your own tables";

@@ -105,6 +105,22 @@ impl Losses {
         }
     }
 
+    /// The entry for a commit whose branch a new trigger may have missed (A28). `None` if the transaction has not committed
+    /// in this database or is listed already, or if the list is full.
+    #[must_use]
+    pub fn untriggered(&self, view: &View, name: &Name, branch: &BranchId) -> Option<LossRecord> {
+        let loss = Loss {
+            until: Some(timestamp(branch.deadline)),
+            detail: Kind::Untriggered.entry().detail,
+            ..of_view(view, name)
+        };
+        let is_new = !self.entries.contains_key(&place(&loss)) && self.entries.len() < MAX_LOSSES;
+        (is_new && matches!(Verdict::of_listed(branch, view, name), Verdict::Commit(_))).then(|| LossRecord {
+            loss: Some(loss),
+            ..LossRecord::default()
+        })
+    }
+
     /// The low-water mark to send to a participant, which takes all commits below it for done. It is the lowest
     /// possible one while the database's oldest unsettled loss is recent, so the stored mark stays below that commit. The
     /// agent then finds the loss again at its next start if this list is lost, or if a dump that lacks the correction

@@ -110,7 +110,8 @@ pub struct Request {
     /// The statuses which mean that this try did nothing; 401, 403, 404, 408 and 429 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<Vec<u16>>,
-    /// Whether a repeat with the same key has no second effect; true by default.
+    /// Whether a repeat with the same key has no second effect. `None` means true, so the coordinator writes false
+    /// into a new definition's POST and PATCH.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repeatable: Option<bool>,
     /// How long after the first try a repeat is safe, because the service still has the key; 23 hours by default.

@@ -13,6 +13,7 @@
 //! | `answers`, `admin` | take answers and completions; cancellations and admin commands |
 //! | `recall` | takes what participants remember into a saga whose history is lost |
 //! | [`http`], `response` | define the request of an HTTP step; read its response |
+//! | `repeats` | writes into a new definition which requests are not repeated |
 //! | `sent_key` | gives the key of an HTTP step the form that its service gets |
 //! | `grace`, `questions` | keep a saga safe with services that have no barrier; poll them and look outcomes up |
 //! | [`template`], `results`, `json` | fill placeholders; with the results of earlier steps; find a result's fields |
@@ -40,6 +41,7 @@ mod machine;
 mod placeholders;
 mod questions;
 mod recall;
+mod repeats;
 mod replay;
 mod requests;
 mod response;
@@ -57,6 +59,7 @@ pub use event::{Answer, Ask, Call, Counts, Effect, Event, Limits, Memory, Order,
 pub use key::{Key, MAX_SAGA_ID_BYTES, SagaId, saga_id};
 pub use machine::Machine;
 pub use recall::{check_record, recipients};
+pub use repeats::{is_repeat, json_with_safe_repeats, with_safe_repeats};
 pub use replay::Replay;
 pub use response::Response;
 pub use results::{TEMPLATE_PREFIX, check_filled_text, http_services, request, uses_templates};

@@ -70,6 +70,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ("/covenant.v1.AdmissionService/ReportOtherLogs", JOIN),
     ("/covenant.v1.EvidenceService/CompareLogs", JOIN),
     ("/covenant.v1.EvidenceService/ReleaseProofs", JOIN),
+    ("/covenant.v1.EvidenceService/ReportUntriggered", JOIN),
     ("/covenant.v1.InventoryService/ListCommits", JOIN),
     ("/covenant.v1.InventoryService/ReportInventory", JOIN),
     ("/covenant.v1.InventoryService/ListUnfinished", JOIN),

@@ -93,7 +93,26 @@ async fn it_outlives_a_kill_and_lost_volumes_and_is_restored_in_place_as_root() 
         let copy = Site::new(site.api, "shop", site.shop.empty().await?, "unused").await?;
         copy.save_values(|_| format!("{OWN_ETCD}\netcd: {{ prefix: restored }}"))?;
         copy.follow(RESTORE).await?;
-        copy.follow(END).await?;
+        copy.run(&blocks(END, "sh")?.concat().replace("--history-max 1", ""))
+            .await?;
+        // The first revision has the old prefix, and the one before the last is that of the maintenance.
+        for (revision, why) in [(1, "the log has left"), (3, "one of maintenance")] {
+            copy.sh(&format!("helm -n shop rollback covenant {revision}"))
+                .exits(1)
+                .await?;
+            let pod = copy
+                .get(
+                    "pods -l app.kubernetes.io/component=rollback --sort-by .metadata.creationTimestamp",
+                    ".items[-1].metadata.name",
+                )
+                .await?;
+            copy.says(&pod, &[why]).await?;
+            contains(
+                &copy.get("configmap covenant", ".data").await?,
+                &["/restored", r#""maintenance":"false""#],
+            )?;
+        }
+        copy.run("helm -n shop rollback covenant 4").await?;
         copy.shop.has_sold(backed_up).await?;
         Application::new(&copy, backed_up)
             .await?

@@ -372,3 +372,47 @@ async fn a23_the_log_of_a_coordinator_that_shares_the_databases_is_listed_only_u
     second.shows(0, "status", "needs=[]").await?;
     first.json(0, "status").await?.has("needs=[]")
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a29_a_log_whose_restored_successor_has_committed_decides_nothing() -> Result<()> {
+    let mut databases = begin(Setup::default()).await?;
+    let directory = databases.directory().to_owned();
+    databases.coordinator.kill()?;
+    shell("covenant backup --data-dir c1 --to c1.backup; cp -a c1 old")
+        .dir(&directory)
+        .exits(0)
+        .await?;
+    crate::databases::operators::restored::restore(&mut databases).await?;
+    let swap = async |databases: &mut Databases| {
+        databases.coordinator.kill()?;
+        shell("mv c1 other; mv old c1; mv other old")
+            .dir(&directory)
+            .exits(0)
+            .await?;
+        databases.coordinator.restart().await
+    };
+    // The operator may still go back while the restored log has committed nothing.
+    swap(&mut databases).await?;
+    databases.shows(0, "status", "joined=2").await?;
+    swap(&mut databases).await?;
+    databases.wait_joined().await?;
+    // For a minute after SUSPECT, only an id that is dated ahead of that minute runs.
+    let mut ahead = databases.begin(LONG)?;
+    (ahead.created, ahead.deadline) = (ahead.created + 60_000, ahead.deadline + 60_000);
+    ahead
+        .prepare(&databases.orders, "INSERT INTO item VALUES (2)")
+        .await?;
+    ahead.execute().await?.is("COMMITTED")?;
+
+    swap(&mut databases).await?;
+    eventually(async || {
+        databases
+            .json(1, "status")
+            .await?
+            .row("needs", "code=SUSPECT")
+            .map(drop)
+    })
+    .await?;
+    databases.coordinator.says(&["restored from this one"]).await?;
+    order(&databases, 3, LONG).await?.execute().await?.is("UNKNOWN")
+}

@@ -49,13 +49,13 @@ async fn e4_events_and_consumers_outlive_checkpoints_kills_a_restore_and_a_move(
 }
 
 #[tokio::test]
-async fn e6_a_consumer_is_warned_before_the_edge_and_told_what_it_missed() -> Result<()> {
+async fn e8_unread_events_stay_and_fill_the_feed_until_they_are_read_or_too_old() -> Result<()> {
     let plan = Plan::new()?.set("events.max_bytes", 105_000);
     let mut cluster = plan.set("log.checkpoint_records", 9).start().await?;
-    // It never reads, and the events below are more than its connection buffers.
-    let _frozen = Reader::open(&cluster).await?;
-    for n in 1..=400 {
-        publish(&cluster, &format!("T{n}"), &[event("s", 10_000)]).await?;
+    let large = [event("s", 10_000)];
+    drop(Reader::open(&cluster).await?);
+    for n in 1..=11 {
+        publish(&cluster, &format!("T{n}"), &large).await?;
         match n {
             5 => cluster.json(0, "status").await?.has("needs=[]")?,
             6 => cluster
@@ -65,37 +65,58 @@ async fn e6_a_consumer_is_warned_before_the_edge_and_told_what_it_missed() -> Re
             _ => {}
         }
     }
+    let with_event = "transfer --from ledger-a/alice --to ledger-b/bob --amount 1 --event";
     for _ in 0..2 {
-        cluster
-            .shows(1, "status", "needs.0.code=EVENTS_EXPIRED consumers.0.missed=390")
-            .await?;
-        Reader::open(&cluster)
-            .await?
-            .ends("EVENTS_EXPIRED: the events 1 to 390 ")
-            .await?;
+        cluster.exits(1, "status").await?.prints(&["FEED_FULL"])?;
+        let refused = cluster.exits(4, &format!("{with_event} --timeout 1s")).await?;
+        refused.says(&["FEED_FULL", "consumer c ", "event consumer delete"])?;
+        // A repeat gets its outcome, and a transaction without events runs.
+        publish(&cluster, "T11", &large).await?;
+        cluster.commits(&Transfer::new("plain", 1)).await?;
         cluster.coordinator.kill_and_restart().await?;
+        cluster.wait_joined().await?;
     }
-    cluster
-        .exits(0, &format!("event consumer reset c --to 390 {ORDER}"))
-        .await?;
-    assert_eq!(Reader::open(&cluster).await?.up_to(400).await?[0].id, "T391/1");
-    // After a reset the feed keeps half as much again, so that the consumer has time to start.
-    for n in 401..=406 {
-        publish(&cluster, &format!("T{n}"), &[event("s", 10_000)]).await?;
-    }
-    cluster
-        .shows(0, "event consumer list", "consumers.0.missed=1")
-        .await?;
+    let file = cluster.directory().join("saga.yaml");
+    let pay =
+        "transfer: {from: ledger-a/alice, to: ledger-b/bob, amount: 1}, events: [{type: Paid, subject: s}]";
+    std::fs::write(
+        &file,
+        format!("steps: [{{name: pay, pivot: true, do: {{{pay}}}}}]"),
+    )?;
+    cluster.covenant("saga start --wait").arg(file).exits(0).await?;
 
+    let mut reader = Reader::open(&cluster).await?;
+    assert_eq!(reader.up_to(12).await?.len(), 12);
+    reader.acknowledge(&cluster, 3).await?;
+    for n in 13..=15 {
+        publish(&cluster, &format!("T{n}"), &large).await?;
+    }
+    // Only what it has read makes room.
+    let has_expired = async |position| {
+        let feed = cluster.client().feed().get(WAIT_LIMIT).await?;
+        ensure!(feed.expired == position, "{feed:?}");
+        Ok(())
+    };
+    eventually(async || has_expired(3).await).await?;
+    cluster
+        .exits(0, &format!("event consumer delete c {ORDER}"))
+        .await?;
+    publish(&cluster, "T16", &large).await?;
+    eventually(async || has_expired(5).await).await?;
+
+    drop(Reader::open(&cluster).await?);
     cluster.coordinator.kill()?;
     let brief = cluster.coordinator.launch().clone();
     cluster
         .coordinator
         .respawn_as(&brief.variable("COVENANT_EVENTS__RETENTION_MS", 1_000))?;
     cluster
-        .shows(0, "event consumer list", "consumers.0.missed=16")
+        .shows(1, "status", "needs.0.code=EVENTS_EXPIRED consumers.0.missed=11")
         .await?;
-    Ok(())
+    Reader::open(&cluster)
+        .await?
+        .ends("EVENTS_EXPIRED: the events 6 to 16 ")
+        .await
 }
 
 #[tokio::test]

@@ -351,7 +351,8 @@ async fn a_relay_that_thaws_ends_and_its_successor_goes_on() -> Result<()> {
 
 #[tokio::test]
 async fn stdout_acknowledges_only_what_it_wrote_and_a_gap_ends_the_relay() -> Result<()> {
-    let cluster = Plan::new()?.set("events.max_bytes", 105_000).start().await?;
+    let mut cluster = Cluster::start().await?;
+    let (endpoint, directory) = (cluster.coordinator.url(), cluster.directory().to_owned());
     let readme = std::fs::read_to_string(repository().join("docs/guides/relays.md"))?;
     let line = readme
         .lines()
@@ -359,8 +360,8 @@ async fn stdout_acknowledges_only_what_it_wrote_and_a_gap_ends_the_relay() -> Re
     let line = line.context("the README has the command")?;
     let run = |more| {
         shell(format!("exec {line} {more}"))
-            .env("COVENANT_ENDPOINT", cluster.coordinator.url())
-            .dir(cluster.directory())
+            .env("COVENANT_ENDPOINT", &endpoint)
+            .dir(&directory)
     };
     cluster
         .exits(0, &format!("{TRANSFER} --id T --amount 7 --event"))
@@ -380,9 +381,12 @@ async fn stdout_acknowledges_only_what_it_wrote_and_a_gap_ends_the_relay() -> Re
     let written: Value = std::fs::read_to_string(file)?.replace("{torn\n", "").parse()?;
     written.has("id=T/1 source=/covenant type=TransferCompleted data.amount=7")?;
 
-    for n in 0..10 {
-        publish(&cluster, &format!("U{n}"), &[event("a", 16_000)]).await?;
-    }
+    publish(&cluster, "U", &[event("a", 1)]).await?;
+    cluster.coordinator.kill()?;
+    let brief = cluster.coordinator.launch().clone();
+    cluster
+        .coordinator
+        .respawn_as(&brief.variable("COVENANT_EVENTS__RETENTION_MS", 1_000))?;
     cluster.shows(1, "status", "needs.0.code=EVENTS_EXPIRED").await?;
     run("").exits(6).await?.says(&["the events 2 to "])
 }

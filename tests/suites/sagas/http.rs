@@ -65,7 +65,7 @@ impl Rig {
     }
 }
 
-const CHARGE: &str = "{name: charge, backoff: 10ms, do: {http: api, request: POST /charges, json: {amount: 10.50}, grace: 2s}, \
+const CHARGE: &str = "{name: charge, backoff: 10ms, do: {http: api, request: POST /charges, json: {amount: 10.50}, repeatable: true, grace: 2s}, \
                       undo: {http: api, request: POST /charges/$charge.id/refund, form: {of: $charge.fee.amount, why: a&b}}}";
 const SHIP: &str = "{name: ship, pivot: true, backoff: 10ms, do: {http: api, request: POST /ship, repeatable: false, grace: 2s}}";
 const CHARGED: &str = r#"{"id": "c?1", "secret": "unseen", "fee": {"amount": 0.10}}"#;

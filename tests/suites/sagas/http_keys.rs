@@ -48,7 +48,7 @@ const SHIP: &str = "{name: ship, pivot: true, do: {http: api, request: POST /shi
 #[tokio::test]
 async fn g20_the_key_in_a_body_is_that_of_the_header_also_after_a_kill_and_a_retry() -> Result<()> {
     let (mut rig, id) = (Rig::new().await?, r#"order-"$7"-long-enough"#);
-    let charge = "{name: charge, do: {http: short, request: POST /charges, grace: 1ms, json: {key: $step.key}}, \
+    let charge = "{name: charge, do: {http: short, request: POST /charges, repeatable: true, grace: 1ms, json: {key: $step.key}}, \
                   undo: {http: api, request: POST /refunds, json: {key: $step.key, money: $charge.money}}}";
     rig.saga(&format!("start --id '{id}'"), &format!("{charge}, {SHIP}"))?
         .exits(0)

@@ -38,9 +38,14 @@ impl Rig {
     /// Runs `covenant saga WORDS` with a charge that has these keys, and a shipment.
     fn saga(&self, words: &str, charge: &str, refund: &str) -> Result<Cmd> {
         let file = self.directory.path().join("saga.yaml");
+        let repeats = if charge.contains("repeatable") {
+            ""
+        } else {
+            "repeatable: true, "
+        };
         let steps = format!(
-            "steps: [{{name: charge, backoff: 10ms, attempts: 3, do: {{request: POST /charges, grace: 100ms, {charge}}}, \
-             undo: {{http: api, request: '{refund}'}}}}, {{name: ship, pivot: true, do: {{http: api, request: POST /ship}}}}]"
+            "steps: [{{name: charge, backoff: 10ms, attempts: 3, do: {{request: POST /charges, grace: 100ms, {repeats}{charge}}}, \
+             undo: {{http: api, request: '{refund}', repeatable: true}}}}, {{name: ship, pivot: true, do: {{http: api, request: POST /ship}}}}]"
         );
         fs::write(&file, steps)?;
         let command = covenant(format!("saga {words}")).arg(file);

@@ -125,6 +125,16 @@ async fn check_finds_a_missing_or_wrong_value() -> Result<()> {
             "listed twice",
         ),
         ("{action: s, repeatable: false}", good, "need `http: SERVICE`"),
+        (
+            &format!("{{action: s, json: {}{}}}", "[".repeat(33), "]".repeat(33)),
+            good,
+            "MAX_JSON_DEPTH",
+        ),
+        (
+            &format!("{{action: s, text: '{}'}}", "$t ".repeat(20)),
+            &["n=1", &format!("t={}", "y".repeat(100_000))],
+            "MAX_PLACEHOLDER_BYTES",
+        ),
     ] {
         check(2, INPUTS, work, values).await?.says(&[why])?;
     }

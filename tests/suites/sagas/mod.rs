@@ -7,6 +7,7 @@ mod http_keys;
 mod http_orders;
 mod http_outcomes;
 mod http_providers;
+mod http_repeats;
 pub(crate) mod http_server;
 mod inputs;
 mod keeping;

@@ -103,7 +103,10 @@ async fn a_cluster_moves_to_tls_and_back_under_load_and_every_transfer_commits()
     let tls = format!("tls_dir = {:?}\n", pki.of("coordinator c1"));
     let (mut load, mut sent) = (callers(&clear[0], "before")?, Vec::new());
 
-    for (old, new, left, last) in [(&clear, &secure, "clear", &*tls), (&secure, &clear, "tls", "")] {
+    for (old, new, left, last) in [
+        (&clear, &secure, "clear", &*tls),
+        (&secure, &clear, "tls", "tls_dir = 'off'"),
+    ] {
         configure(&format!("{tls}insecure = true"))?;
         answers(0, &new[0]).await?;
         measures(&cluster.coordinator, "covenant_insecure", 1.0).await?;
@@ -188,5 +191,30 @@ async fn what_waits_in_a_buffer_such_as_that_of_tls_does_not_count_as_sent() -> 
     assert_eq!(stream.meter().data_written(), 0);
     stream.flush().await?;
     assert_eq!(stream.meter().data_written(), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_reload_of_a_file_that_may_be_incomplete_changes_nothing() -> Result<()> {
+    let plan = Plan::new()?;
+    let (file, pki) = (plan.directory().join("covenant.toml"), plan.pki());
+    pki.run("init")?;
+    let (own, admin) = (pki.issue("coordinator c1")?, pki.issue("operator admin")?);
+    let tls = format!("tls_dir = {own:?}\n");
+    std::fs::write(&file, format!("{tls}retention.retention_ms = 9000000000"))?;
+    let serve = covenant("serve --data-dir c1 --listen 127.0.0.1:0 --config covenant.toml");
+    let (server, ready) = covenant_tests::machine::start(serve.dir(plan.directory())).await?;
+    for (text, lacks) in [
+        (&*tls, "retention.retention_ms"),
+        ("retention.retention_ms = 9000000000", "tls_dir"),
+    ] {
+        std::fs::write(&file, text)?;
+        signal(server.id(), Signal::HUP)?;
+        server.says(&["nothing changed", lacks]).await?;
+    }
+    for (scheme, exit) in [("http", 5), ("https", 0)] {
+        let list = covenant(format!("tx list --endpoint {scheme}://{}", ready.text("listen")?));
+        list.tls(&admin).exits(exit).await?;
+    }
     Ok(())
 }

@@ -45,7 +45,7 @@ fn expected(path: &str) -> &'static [Role] {
             &[Role::Participant]
         }
         "GetHolder" | "ReportOtherLogs" | "ServeStamps" => &[Role::Participant],
-        "CompareLogs" | "ReleaseProofs" | "ExplainProofs" => &[Role::Participant],
+        "CompareLogs" | "ReleaseProofs" | "ReportUntriggered" | "ExplainProofs" => &[Role::Participant],
         "GetLog" | "JudgeBranch" | "GetCommittedOperation" | "Attend" | "ReportWaits" => &[Role::Participant],
         "ListDatabases" | "ListDatabaseBranches" | "ListWaits" => &[Viewer, Operator],
         "Join" | "ServeActions" | "CompleteAction" | "AnswerHistory" => &[Role::Participant],

@@ -6,7 +6,7 @@ mod first_start;
 mod format_6;
 mod formats_4_5;
 mod install;
-mod released;
+pub(crate) mod released;
 mod released_a3990fa2;
 mod released_c062d1bb;
 mod released_losses;

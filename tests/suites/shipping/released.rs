@@ -20,7 +20,7 @@ const LEDGERS: [(&str, u32, u32, u32); 3] = [
     ("postgres", 2, 1, 1022),
 ];
 
-pub(super) fn unpack(name: &str) -> Result<TempDir> {
+pub(crate) fn unpack(name: &str) -> Result<TempDir> {
     let directory = scratch()?;
     let fixture = repository().join(format!("tests/fixtures/{name}.tar.gz"));
     program("tar xf").arg(fixture).dir(&directory).output()?;
@@ -38,7 +38,7 @@ async fn the_stores_of_the_release_continue_long_after_retention() -> Result<()>
 }
 
 /// A clock that shows so many hours after the fixture in this directory was written; and that time.
-pub(super) fn clock_after(fixture: &Path, hours: i64) -> Result<(Clock, i64)> {
+pub(crate) fn clock_after(fixture: &Path, hours: i64) -> Result<(Clock, i64)> {
     let written: i64 = read_to_string(fixture.join("written_ms"))?.trim().parse()?;
     let then = written + hours * 3_600_000;
     let clock = Clock::new(&clock::build(fixture)?, &fixture.join("clock"))?;

@@ -89,7 +89,11 @@ pub(crate) fn agrees(what: &str) -> Result<bool, Failure> {
         let why = "stdin is not a terminal: give --yes to confirm, or --dry-run to see the consequences";
         return Err(Failure::usage("CONFIRM", why));
     }
-    let _ = write!(std::io::stderr(), "{what}. Continue? [y/N] ");
+    let _ = write!(
+        std::io::stderr(),
+        "{}. Continue? [y/N] ",
+        crate::output::printable(what)
+    );
     let mut answer = String::new();
     let read = std::io::stdin().lock().read_line(&mut answer);
     Ok(read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes"))

@@ -11,9 +11,10 @@ use crate::exit::Failure;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Init {
-    /// In a directory that was clearly named, and never on etcd.
+    /// As `Once` if the coordinator has databases. Otherwise in a directory that was clearly named, and never in a shared
+    /// store.
     Auto,
-    /// In such a directory or on etcd, if none of the coordinator's databases has worked with a log.
+    /// In such a directory or a shared store, if none of the coordinator's databases has worked with a log.
     Once,
     Always,
     Never,
@@ -22,9 +23,9 @@ pub(crate) enum Init {
 // The flags that allow or forbid a new store.
 #[derive(clap::Args, Clone, Copy, Default)]
 pub(crate) struct InitArgs {
-    /// Create a store if there is none, even in the default directory or in one whose name looks like a mistake. An
-    /// existing store is opened, never replaced. A coordinator with --log needs this flag once, to create the
-    /// shared log.
+    /// Create a store if there is none, even if the databases have worked with another log, in the default directory, or
+    /// in one whose name looks like a mistake. An existing store is opened, never replaced. A coordinator with --log and
+    /// without databases needs this flag once, to create the shared log.
     #[arg(long)]
     pub(crate) init: bool,
     /// Never create a store. Set this after the first start, so that the server fails to start if its volume is not

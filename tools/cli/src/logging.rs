@@ -8,8 +8,11 @@ use std::io::{self, IsTerminal, Write};
 use clap::{Args, ValueEnum};
 use covenant_kit::secrets;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 use crate::exit::Failure;
+use crate::output::printable;
 
 pub(crate) const FILTER_VARIABLE: &str = "COVENANT_LOG";
 
@@ -60,7 +63,10 @@ impl LogArgs {
             .with_env_filter(filter)
             .with_writer(|| MaskedStderr);
         let started = match self.log_format.unwrap_or(format) {
-            LogFormat::Text => subscriber.with_ansi(colours).try_init(),
+            LogFormat::Text => subscriber
+                .with_ansi(colours)
+                .fmt_fields(PrintableFields)
+                .try_init(),
             LogFormat::Json => subscriber.json().flatten_event(true).try_init(),
         };
         started.map_err(|error| Failure::internal("LOG", format!("the log did not start: {error}")))?;
@@ -68,6 +74,17 @@ impl LogArgs {
             tracing::warn!("{warning}");
         }
         Ok(())
+    }
+}
+
+/// The message and the fields of a line. They may quote a database's error.
+struct PrintableFields;
+
+impl<'a> FormatFields<'a> for PrintableFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'a>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&printable(&text))
     }
 }
 

@@ -183,9 +183,15 @@ impl Output {
     }
 }
 
-/// Writes a line to stderr, with secrets masked. Unlike `eprintln!` it does not panic if stderr is closed.
+/// Writes a line to stderr, [`printable`] and with secrets masked. Unlike `eprintln!` it does not panic if stderr is closed.
 pub fn say(line: &str) {
-    let _ = writeln!(io::stderr(), "{}", crate::secrets::mask(line));
+    let _ = writeln!(io::stderr(), "{}", printable(&crate::secrets::mask(line)));
+}
+
+/// The text without control characters other than line feeds. A message may quote a row or a file, which must not command
+/// the terminal.
+pub fn printable(text: &str) -> String {
+    text.replace(|one: char| one.is_control() && one != '\n', " ")
 }
 
 /// Writes text to stdout and flushes it.

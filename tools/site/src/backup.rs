@@ -40,6 +40,8 @@ pub struct Backup<'a> {
     pub databases: &'a Databases,
     /// If not, it only records a point to which each database can be recovered with its own tools.
     pub has_dumps: bool,
+    /// The schemas of MySQL and MariaDB that the dumps may lack, because no transaction writes there.
+    pub left_out: &'a [String],
 }
 
 impl Backup<'_> {
@@ -146,7 +148,9 @@ impl Backup<'_> {
     /// Writes the log and the dumps, and returns their moment.
     async fn dump(&self, directory: &Path, log: &NewFile<'_>) -> Result<(String, Vec<Dumped>), Failure> {
         let (holder, link, databases) = (self.holder, self.link, self.databases);
-        let sources = databases.iter().map(|(name, one)| Source::connect(name, one));
+        let sources = databases
+            .iter()
+            .map(|(name, one)| Source::connect(name, one, self.left_out));
         let mut sources = try_join_all(sources).await?;
         let open = async |stamps: Vec<Stamp>| {
             let until = tokio::time::Instant::now() + holder.max_hold;

@@ -9,8 +9,8 @@ use covenant_kit::progress::Progress;
 use covenant_rules::Name;
 use futures_util::future::try_join_all;
 
-/// How many transactions of one database a message names.
-const MAX_NAMED: usize = 10;
+/// How many transactions or schemas of one database a message names.
+pub(crate) const MAX_NAMED: usize = 10;
 
 /// Some databases, each with the name of its agent.
 pub struct Databases(pub Vec<(Name, Database)>);

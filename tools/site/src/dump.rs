@@ -39,10 +39,15 @@ pub(crate) enum Opened {
 }
 
 impl<'a> Source<'a> {
-    pub(crate) async fn connect(name: &str, database: &'a Database) -> Result<Self, Failure> {
+    pub(crate) async fn connect(
+        name: &str,
+        database: &'a Database,
+        left_out: &[String],
+    ) -> Result<Self, Failure> {
         let mut reader = connect(name, database).await?;
         let server = reader.server().await.map_err(failed)?;
         reader.check_sees_all().await.map_err(failed)?;
+        mysql::refuse_schemas_beside(&mut reader, &server.database, left_out).await?;
         let product = Product::of(&server.product);
         let program = Program::find(Job::Dump, product, &server.version)?;
         let before = mysql::Schema::read(&mut reader).await?;

@@ -213,6 +213,10 @@ pub(crate) async fn check<'a>(
                 continue;
             }
             Recovered::Early => ("early", "stopped early, or is another database"),
+            Recovered::Gap => (
+                "gap",
+                "has skipped a part of the binary log, so begin again at the base backup and give every file",
+            ),
             Recovered::Late => ("late", "stopped late, or is the original"),
             _ => ("used", "has worked with a coordinator since its recovery"),
         };

@@ -40,7 +40,7 @@ pub(super) fn scope(
         values.insert(name, value);
     }
     let advice = |_: &str, _: &[&str]| "give it in `set`, or write $$ for a dollar sign".to_owned();
-    Scope::new(values, ("saga.id", saga_id), steps, advice).map(Scope::bounded)
+    Scope::new(values, ("saga.id", saga_id), steps, advice)
 }
 
 /// One text, number or boolean.

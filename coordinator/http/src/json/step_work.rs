@@ -39,7 +39,8 @@ pub(super) struct Work {
     refused: Option<Vec<u16>>,
     /// With `http`: the statuses which mean that nothing was done, and that a later try may work.
     retry: Option<Vec<u16>>,
-    /// With `http`: whether the request may be sent again when its outcome is unknown; true by default.
+    /// With `http`: whether the request may be sent again when its outcome is unknown. By default a POST or a PATCH may not,
+    /// unless it has `repeat_within`.
     repeatable: Option<bool>,
     /// With `http`: how long after the first try the service surely still has the key; 23h by default.
     #[serde(alias = "repeat-within")]

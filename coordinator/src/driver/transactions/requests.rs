@@ -19,7 +19,11 @@ use crate::{Error, refusal};
 
 impl Driver {
     pub(in crate::driver) fn execute(&mut self, call: ExecuteCall, caller: Caller) {
-        match self.admit(&call) {
+        let admitted = self.admit(&call).and_then(|known| match known {
+            None if !call.1.is_empty() => self.check_feed_has_room(&call.0.transaction_id).map(|()| None),
+            known => Ok(known),
+        });
+        match admitted {
             Ok(known) => self.begin(call, known, caller),
             Err(status) => caller.answer(Err(status)),
         }

@@ -1,6 +1,7 @@
 //! AdmissionService and EvidenceService: tell an agent who holds its name and which proofs may go, and take what its
 //! database remembers of other logs (A10, A23).
 
+use covenant_agent::BranchId;
 use covenant_agent::progress::MAX_RELEASED;
 use covenant_agent::xa::{Tag, XaId};
 use covenant_codec::ids;
@@ -58,26 +59,22 @@ impl EvidenceService for AdmissionApi {
             let why = format!("give one for each log, with at most {MAX_DATABASES} partners");
             return Err(invalid("evidence", why));
         }
-        let joining = Some(ids::from_lineage(request.log.unwrap_or_default()));
-        self.compare(peer, report, joining, given)
+        let log = ids::from_lineage(request.log.unwrap_or_default());
+        if request.superseded {
+            let name = agent(&peer, &report.database)?;
+            self.0
+                .call(move |driver| note_superseded(driver, &name, log))
+                .await?;
+        }
+        self.compare(peer, report, Some(log), given)
             .await
             .map(Response::new)
     }
 
     async fn release_proofs(&self, request: Request<ReleaseProofsRequest>) -> Rpc<ReleaseProofsResponse> {
         let name = agent(&Peer::of(&request), &request.get_ref().database)?;
-        let (request, tag) = (request.into_inner(), Tag::of(name.as_str()));
-        let read = |text: &String| Some(XaId::parse(text).filter(|id| id.tag == tag)?.branch);
-        let branches: Option<Vec<_>> = request.xa_ids.iter().map(read).collect();
-        let wrong = || {
-            invalid(
-                "xa_ids",
-                format!("give at most {MAX_RELEASED} XA ids of branches of {name}"),
-            )
-        };
-        let branches = branches
-            .filter(|all| all.len() <= MAX_RELEASED)
-            .ok_or_else(wrong)?;
+        let request = request.into_inner();
+        let branches = own_branches(&name, &request.xa_ids)?;
         let judge = move |driver: &mut Driver| {
             let mut proofs = Vec::new();
             let mark = request.low_water.map(ids::from_floor).unwrap_or_default();
@@ -89,6 +86,40 @@ impl EvidenceService for AdmissionApi {
         };
         Ok(Response::new(partners::write_release(&self.0.call(judge).await?)))
     }
+
+    async fn report_untriggered(
+        &self,
+        request: Request<ReportUntriggeredRequest>,
+    ) -> Rpc<ReportUntriggeredResponse> {
+        let name = agent(&Peer::of(&request), &request.get_ref().database)?;
+        let branches = own_branches(&name, &request.get_ref().xa_ids)?;
+        let list = move |driver: &mut Driver| {
+            for branch in branches {
+                let view = driver.retained(&branch.transaction_id)?;
+                if let Some(record) =
+                    view.and_then(|view| driver.feed.losses.untriggered(&view, &name, &branch))
+                {
+                    write(driver, record);
+                }
+            }
+            Ok(driver.losses_durable())
+        };
+        self.0.call(list).await?.await;
+        Ok(Response::new(ReportUntriggeredResponse {}))
+    }
+}
+
+fn own_branches(name: &rules::Name, xa_ids: &[String]) -> Result<Vec<BranchId>, Status> {
+    let tag = Tag::of(name.as_str());
+    let read = |text: &String| Some(XaId::parse(text).filter(|id| id.tag == tag)?.branch);
+    let branches: Option<Vec<_>> = xa_ids.iter().map(read).collect();
+    let wrong = || {
+        invalid(
+            "xa_ids",
+            format!("give at most {MAX_RELEASED} XA ids of branches of {name}"),
+        )
+    };
+    branches.filter(|all| all.len() <= MAX_RELEASED).ok_or_else(wrong)
 }
 
 impl AdmissionApi {
@@ -119,8 +150,7 @@ impl AdmissionApi {
             driver.cold_start.expect_proofs(&driver.machine, &name);
             let records =
                 driver.step_losses(|losses, driver| losses.compare_logs(driver.facts(), &name, report));
-            let records = records
-                .ok_or_else(|| Status::unavailable("the log was replaced since the agent asked for it"))?;
+            let records = records.ok_or_else(replaced)?;
             records.into_iter().for_each(|record| write(driver, record));
             let closed = driver.databases.losses.closed_logs(driver.facts());
             let answer = CompareLogsResponse {
@@ -133,6 +163,25 @@ impl AdmissionApi {
         durable.await;
         Ok(answer)
     }
+}
+
+/// The database has a commit that this log lacks, so the agent's Hello makes it SUSPECT (A29).
+fn note_superseded(driver: &mut Driver, name: &rules::Name, log: rules::Lineage) -> Result<(), Status> {
+    if log != driver.machine.lineage() {
+        return Err(replaced());
+    }
+    if driver.databases.losses.lost_tail.note_unexplained_proof(name) {
+        tracing::error!(
+            code = "SUSPECT",
+            database = %name,
+            "a log that was restored from this one has committed in the database since; start the coordinator on that log"
+        );
+    }
+    Ok(())
+}
+
+fn replaced() -> Status {
+    Status::unavailable("the log was replaced since the agent asked for it")
 }
 
 fn remains(one: OtherLog) -> Result<(rules::Lineage, Remains), Status> {
@@ -166,7 +215,7 @@ fn write(driver: &mut Driver, record: LossRecord) {
     if let Some(loss) = record.loss.as_ref().filter(|_| is_open) {
         match Kind::of(loss) {
             Kind::Replaced(_) => tracing::error!(code = "LOG_REPLACED", "{}", loss.detail),
-            Kind::Behind(_) => {
+            Kind::Behind(_) | Kind::Untriggered => {
                 tracing::error!(code = "COMMITS_LOST", database = loss.database, "{}", loss.detail)
             }
             // The line about the time range stands for the commits that are listed beside it.

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use covenant_codec::Audited;
 use covenant_http::build_saga;
 use covenant_proto::v1::definition_service_server::DefinitionService;
-use covenant_proto::v1::saga_service_server::SagaService;
 use covenant_proto::v1::*;
 use covenant_rules::Operator;
-use covenant_saga::draft::compact;
+use covenant_saga::draft::compact_definition;
+use covenant_saga::{is_repeat, json_with_safe_repeats};
 use tonic::{Code, Request, Response, Status};
 
 use super::saga_service::{SagaApi, at_most, saga_id};
@@ -58,7 +58,7 @@ impl SagaApi {
         let build = |one: &StoredDefinition| build_saga(&one.json, &request.saga_id, &request.inputs_json);
         if let Some(known) = known.and_then(|one| covenant_saga::Saga::of(&one).start().definition.clone()) {
             for one in &versions {
-                if build(one).is_ok_and(|built| built == known) {
+                if build(one).is_ok_and(|built| is_repeat(&built, &known)) {
                     return Ok(known);
                 }
                 tokio::task::yield_now().await;
@@ -85,12 +85,16 @@ impl DefinitionService for SagaApi {
             return Err(invalid("version", "it is required; give 1 or more"));
         }
         let wrong = |why: String| invalid("definition", why);
-        one.json = compact(&one.json).map_err(wrong)?;
+        let given = compact_definition(&one.json).map_err(wrong)?;
+        at_most("definition", given.len(), MAX_STORED_BYTES)?;
+        let build = |json| build_saga(json, "saga-1", &request.example_inputs_json).map_err(wrong);
+        one.json = json_with_safe_repeats(&given, &build(&given)?).map_err(|why| wrong(why.to_string()))?;
         at_most("definition", one.json.len(), MAX_STORED_BYTES)?;
-        let example = build_saga(&one.json, "saga-1", &request.example_inputs_json).map_err(wrong)?;
+        let example = build(&one.json)?;
         covenant_saga::check(&example).map_err(wrong)?;
         branch_lists::refuse_in_saga(&example)?;
-        self.with_definitions(move |driver| store(driver, one, &by)).await
+        self.with_definitions(move |driver| store(driver, one, &given, &by))
+            .await
     }
 
     async fn list_definitions(
@@ -131,7 +135,8 @@ impl DefinitionService for SagaApi {
                 trace: request.trace.clone(),
             };
             let start = Request::from_parts(metadata.clone(), extensions.clone(), start);
-            match self.start_saga(start).await {
+            // A stored definition says all that it means.
+            match self.start(start, std::convert::identity).await {
                 // An earlier send of this request may have started the saga meanwhile, with an older version.
                 Err(why) if why.code() == Code::AlreadyExists && is_first => is_first = false,
                 answer => return Ok(answer?.map(|started| StartStoredSagaResponse { saga: started.saga })),
@@ -140,14 +145,16 @@ impl DefinitionService for SagaApi {
     }
 }
 
+/// `given` is the JSON as it was sent, which earlier releases have stored unchanged.
 fn store(
     driver: &mut Driver,
     mut one: StoredDefinition,
+    given: &str,
     by: &Operator,
 ) -> Result<StoreDefinitionResponse, Status> {
     let (stored, label) = (&driver.sagas.definitions, format!("{}@{}", one.name, one.version));
     if let Some(known) = stored.versions(&one.name, one.version).next() {
-        if known.json != one.json {
+        if known.json != one.json && known.json != given {
             let why =
                 format!("{label} is stored with other content, and never changes; give a higher version");
             return Err(refusal::new(Code::AlreadyExists, "OTHER_CONTENT", why));

@@ -88,7 +88,7 @@ impl SagaApi {
     pub(super) async fn recover(&self, request: RecoverSagaRequest) -> Result<RecoverSagaResponse, Status> {
         let id = saga_id(&request.saga_id)?;
         let by = admin::operator(&request.actor, &request.reason)?;
-        let definition = request.definition.unwrap_or_default();
+        let definition = covenant_saga::with_safe_repeats(request.definition.unwrap_or_default());
         covenant_saga::check(&definition).map_err(|why| invalid("definition", why))?;
         branch_lists::refuse_in_saga(&definition)?;
         let look = move |driver: &mut Driver| {

@@ -8,7 +8,9 @@ use covenant_proto::log::v1::SagaStart;
 use covenant_proto::v1::saga_service_server::SagaService;
 use covenant_proto::v1::*;
 use covenant_rules::{Noted, OutcomeKind, coordinator};
-use covenant_saga::{Ask, MAX_RESULT_BYTES, Order, Refusal, Saga, SagaId, SagaRecord};
+use covenant_saga::{
+    Ask, MAX_RESULT_BYTES, Order, Refusal, Saga, SagaId, SagaRecord, is_repeat, with_safe_repeats,
+};
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use tokio::sync::oneshot;
 use tonic::{Code, Request, Response, Status};
@@ -61,18 +63,12 @@ impl SagaApi {
             .map_err(|why| refused(id, &why))
     }
 
-    async fn get(&self, id: SagaId) -> Result<Saga, Status> {
-        Ok(Saga::of(
-            &self.handle.call(move |driver| find(driver, &id)).await?,
-        ))
-    }
-}
-
-#[tonic::async_trait]
-impl SagaService for SagaApi {
-    type WatchSagasStream = BoxStream<'static, Result<WatchSagasResponse, Status>>;
-
-    async fn start_saga(&self, request: Request<StartSagaRequest>) -> Rpc<StartSagaResponse> {
+    /// Starts a saga, or answers a repeat. `complete` gives the definition that a new saga gets.
+    pub(super) async fn start(
+        &self,
+        request: Request<StartSagaRequest>,
+        complete: fn(SagaDefinition) -> SagaDefinition,
+    ) -> Rpc<StartSagaResponse> {
         let headers = convert::trace_context(request.metadata());
         let peer = covenant_net::Peer::of(&request);
         let request = request.into_inner();
@@ -84,12 +80,16 @@ impl SagaService for SagaApi {
             )
         };
         let created_unix_ms = convert::created(request.created)?.ok_or_else(missing)?;
-        let definition = request.definition.unwrap_or_default();
+        let asked = request.definition.unwrap_or_default();
+        let mut definition = complete(asked.clone());
         covenant_saga::check(&definition).map_err(|why| invalid("definition", why))?;
         branch_lists::refuse_in_saga(&definition)?;
         let mut context = trace::from_context(request.trace.or(headers).as_ref());
         let prepare = move |driver: &mut Driver, known: Option<&SagaRecord>| {
-            if known.is_none() {
+            if let Some(known) = known {
+                let own = Saga::of(known).start().definition.clone();
+                definition = own.filter(|own| is_repeat(&asked, own)).unwrap_or(asked);
+            } else {
                 super::http_access::check(driver, &peer, &request.saga_id, &definition)?;
                 check_is_new(driver, &request.saga_id, created_unix_ms)?;
             }
@@ -109,6 +109,21 @@ impl SagaService for SagaApi {
         };
         let saga = Some(Saga::of(&self.ask(&id, request.wait, prepare).await?).view());
         Ok(Response::new(StartSagaResponse { saga }))
+    }
+
+    async fn get(&self, id: SagaId) -> Result<Saga, Status> {
+        Ok(Saga::of(
+            &self.handle.call(move |driver| find(driver, &id)).await?,
+        ))
+    }
+}
+
+#[tonic::async_trait]
+impl SagaService for SagaApi {
+    type WatchSagasStream = BoxStream<'static, Result<WatchSagasResponse, Status>>;
+
+    async fn start_saga(&self, request: Request<StartSagaRequest>) -> Rpc<StartSagaResponse> {
+        self.start(request, with_safe_repeats).await
     }
 
     async fn get_saga(&self, request: Request<GetSagaRequest>) -> Rpc<GetSagaResponse> {

@@ -138,7 +138,7 @@ impl Reader {
 fn to_frame(answers: Vec<(u64, CallResult)>) -> ExecuteManyResponse {
     let answers = answers.into_iter().map(|(number, answer)| {
         let answer = match answer {
-            Ok(view) => numbered_answer::Answer::Transaction(convert::transaction(&view)),
+            Ok(view) => numbered_answer::Answer::Transaction(convert::executed(&view)),
             Err(why) => numbered_answer::Answer::Error(error(&why)),
         };
         NumberedAnswer {

@@ -55,7 +55,7 @@ impl TransactionService for TransactionApi {
         let execute = convert::execute(request, presumption, &self.limits)?;
         let (sender, pending) = Pending::new();
         submit::execute(&self.handle, &peer, execute, Caller::Unary(sender));
-        let transaction = Some(convert::transaction(&pending.wait().await?));
+        let transaction = Some(convert::executed(&pending.wait().await?));
         Ok(Response::new(ExecuteResponse { transaction }))
     }
 

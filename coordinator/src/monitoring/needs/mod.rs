@@ -251,9 +251,14 @@ impl Needs {
                 );
             } else if one.retention_used >= 0.5 {
                 let (lag, percent) = (one.lag, 100.0 * one.retention_used);
+                let then = if percent >= 100.0 {
+                    "; while its events fill the feed, new ones get FEED_FULL"
+                } else {
+                    ""
+                };
                 add(
                     "CONSUMER_BEHIND",
-                    format!("is {lag} events behind, {percent:.0}% of the retention"),
+                    format!("is {lag} events behind, {percent:.0}% of the retention{then}"),
                 );
             }
             if one.dead_letters > 0 {

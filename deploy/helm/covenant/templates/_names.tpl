@@ -32,6 +32,11 @@ volume
 {{- end -}}
 {{- end }}
 
+{{/* Takes a log's place, and leaves out the hosts and the login, which may change while the log stays the same. */}}
+{{- define "covenant.store" -}}
+{{ regexReplaceAll "(ql)?://[^/]*|[?].*" . "" }}
+{{- end }}
+
 {{/* Not empty if the chart runs etcd. */}}
 {{- define "covenant.hasEtcd" -}}
 {{ if and .Values.highAvailability (not .Values.etcd.url) (not (.Values.log).url) }}true{{ end }}

@@ -30,6 +30,7 @@ spec:
                 - -euc
                 - |
                   covenant backup --site --to "/backups/$NAME-$(date --utc +%Y%m%dT%H%M%SZ)"
+                  {{- range .Values.backup.leaveOut }} --leave-out {{ replace "'" "'\\''" . | squote }}{{ end }}
                   printf '%s\n' "/backups/$NAME"-????????T??????Z | head --lines "-$KEEP" | xargs --no-run-if-empty rm -r
               env:
                 - { name: NAME, value: {{ include "covenant.name" . }} }

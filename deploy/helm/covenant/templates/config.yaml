@@ -1,8 +1,7 @@
-{{- /* A coordinator would refuse to start on another log. It is kinder to refuse the upgrade. Hosts and logins may change. */ -}}
+{{- /* A coordinator would refuse to start on another log. It is kinder to refuse the upgrade. */ -}}
 {{- $log := include "covenant.log" . -}}
 {{- with (lookup "v1" "ConfigMap" .Release.Namespace (include "covenant.name" .)).data -}}
-{{- $ignored := "(ql)?://[^/]*|[?].*" -}}
-{{- if and (ne (regexReplaceAll $ignored .log "") (regexReplaceAll $ignored $log "")) (ne .maintenance "true") (not $.Values.maintenance) -}}
+{{- if and (ne (include "covenant.store" .log) (include "covenant.store" $log)) (ne .maintenance "true") (not $.Values.maintenance) -}}
 {{- fail (printf "the log would change from %s to %s; set maintenance=true, and move it as docs/operating/kubernetes.md says" .log $log) -}}
 {{- end -}}
 {{- end -}}
@@ -17,4 +16,5 @@ data:
   access: {{ print (trim .Values.tls.access) "\n" | toJson }}
   endpoint: {{ include "covenant.endpoint" . | quote }}
   log: {{ quote $log }}
+  store: {{ include "covenant.store" $log | quote }}
   maintenance: {{ quote .Values.maintenance }}

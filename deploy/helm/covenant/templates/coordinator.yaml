@@ -62,6 +62,10 @@ spec:
           {{- end }}
           env:
             - { name: COVENANT_CONFIG, value: /etc/covenant/covenant.toml }
+            {{- if and .Values.etcd.url (not .Values.etcd.tlsSecret) }}
+            # The file is shared with the pods that an upgrade has not replaced yet, and they may not know this key.
+            - { name: COVENANT_CLUSTER__INSECURE, value: "true" }
+            {{- end }}
             {{- range .Values.env }}
             - {{ toJson . }}
             {{- end }}

@@ -12,7 +12,7 @@ use tokio_postgres::error::SqlState;
 use super::{Error, LOOK_PERIOD, Position};
 use crate::connection::{Connection, in_time};
 use crate::prepared::Prepared;
-use crate::{Database, mysql, position, postgres, tables};
+use crate::{Database, mysql, position, postgres, tables, triggers};
 
 /// After this silence, the server ends the session. That is sooner than the default lock timeout of a waiting branch.
 const MAX_SILENCE: Duration = Duration::from_secs(2);
@@ -52,7 +52,7 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    pub(super) async fn connect(name: &str, database: &Database) -> Result<Self, Error> {
+    pub(super) async fn connect(name: &str, database: &Database, patience: Duration) -> Result<Self, Error> {
         let connect = async {
             let mut connection = database.connect().await?;
             let stored = tables::last_stored(&mut connection).await.map_err(|error| match error {
@@ -62,6 +62,9 @@ impl Gate {
                 other => other,
             })?;
             if let Connection::MySql(_) = connection {
+                if tables::describe(&mut connection).await?.0.starts_with("MariaDB") {
+                    triggers::note_quiet_point(&mut connection, patience).await?;
+                }
                 connection.execute(MYSQL_SESSION).await?;
             }
             Ok(Self {

@@ -57,7 +57,9 @@ impl Quiet {
         databases: impl IntoIterator<Item = (&'a str, &'a Database)>,
         patience: Duration,
     ) -> Result<Self, Error> {
-        let gates = databases.into_iter().map(|(name, one)| Gate::connect(name, one));
+        let gates = databases
+            .into_iter()
+            .map(|(name, one)| Gate::connect(name, one, patience));
         let mut quiet = Self(try_join_all(gates).await?);
         match quiet.try_until(Instant::now() + patience).await {
             Ok(()) => Ok(quiet),

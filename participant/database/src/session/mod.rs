@@ -14,6 +14,7 @@ mod progress;
 mod requests;
 mod stamps;
 mod sweeps;
+mod triggers;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -383,6 +384,9 @@ impl<'a> Session<'a> {
                     .filter(|log| log.lineage == self.work.tables.log)
                 {
                     self.attestations.note_clock(log.now, asked);
+                    if let Some(triggers) = self.work.triggers {
+                        triggers.lock().note_clock(log.now, asked);
+                    }
                     self.sweeps.note_low_water(log.low_water);
                     self.step(Event::LowWater(log.low_water));
                     self.step(Event::Sweep(log.now));

@@ -23,6 +23,7 @@ use crate::neighbours::Neighbours;
 use crate::prepared::Prepared;
 use crate::reads::{Finished, Instance};
 use crate::tables::Tables;
+use crate::triggers::Triggers;
 use crate::{Database, Error, other_logs};
 
 /// The most questions about branches that the coordinator gets at a time, so that a backlog does not fill its queue.
@@ -73,6 +74,10 @@ pub(super) struct Work<'a> {
     pub(super) progress: Writer,
     /// Whether the database had marks of other logs when the session began.
     has_other_logs: bool,
+    /// The logs that the session's first commit supersedes, until that is stored.
+    former: Mutex<Vec<Lineage>>,
+    /// `None` unless the server is MariaDB.
+    pub(super) triggers: Option<&'a Triggers>,
     /// The running server on which the database was admitted.
     pub(super) instance: Instance,
     /// The database's name on its server, by which the server's lists show it.
@@ -95,6 +100,8 @@ impl<'a> Work<'a> {
             problem: Mutex::default(),
             progress: Writer::new(admitted.tables, admitted.progress, admitted.max_silence),
             has_other_logs: admitted.has_other_logs,
+            former: admitted.former.into(),
+            triggers: admitted.is_mariadb.then_some(&agent.triggers),
             instance: admitted.instance,
             place: admitted.place,
             pool: Pool::new(admitted.connection, agent.activity.clone()),
@@ -193,8 +200,15 @@ impl<'a> Work<'a> {
     /// older copy. It fails if another agent has taken over the row.
     pub(super) async fn promise(&self, mark: Floor) -> Result<(), Error> {
         let own = self.progress.stored().incarnation;
-        let raise = async |connection: &mut Connection| self.tables.promise(connection, own, mark).await;
-        self.write(raise).await
+        let former = || self.former.lock().unwrap_or_else(PoisonError::into_inner);
+        let logs = former().clone();
+        let raise = async |connection: &mut Connection| {
+            for log in logs {
+                Tables { log, ..self.tables }.supersede(connection).await?;
+            }
+            self.tables.promise(connection, own, mark).await
+        };
+        self.write(raise).await.map(|()| former().clear())
     }
 
     /// Returns whether all the branches are certainly no longer prepared.
@@ -202,7 +216,10 @@ impl<'a> Work<'a> {
         let mut are_gone = true;
         for id in self.tables.ids(branches) {
             let finish = async |connection: &mut Connection| connection.finish(decision, &id).await;
-            are_gone &= self.write(finish).await?;
+            are_gone &= match decision {
+                Decision::Commit => self.commit(&id.branch, finish).await?,
+                Decision::Abort => self.write(finish).await?,
+            };
         }
         Ok(are_gone)
     }
@@ -213,7 +230,7 @@ impl<'a> Work<'a> {
         let (found, stored) = (vec![branch.clone()], self.progress.stored());
         let commit =
             async |connection: &mut Connection| self.tables.commit_and_read(connection, branch).await;
-        let Finished::Gone(marks) = self.write(commit).await? else {
+        let Finished::Gone(marks) = self.commit(&found[0], commit).await? else {
             return Ok(Finished::Unsure);
         };
         marks.map_or(Ok(()), |marks| stored.check_marks(marks))?;
@@ -311,6 +328,13 @@ impl<'a> Work<'a> {
         let turn = self.writers.acquire().await;
         let scan = self.pool.with_oldest(scan).await?;
         drop(turn);
+        match self.report_untriggered().await {
+            // The next sweep tries again.
+            Err(error @ (Error::Statement(_) | Error::Coordinator(_) | Error::Refused(_))) => {
+                tracing::warn!("the commits could not be checked against new triggers: {error}");
+            }
+            checked => checked?,
+        }
         if !leftovers.is_empty() {
             match self.release(&leftovers, None, sweep.checks).await {
                 // The next sweep tries again.

@@ -186,6 +186,15 @@ impl Reader {
         checked.map_err(|error| self.failed(error))
     }
 
+    /// The server's other schemas that have tables and no agent, as far as the login sees them. In MySQL and MariaDB, a branch
+    /// can write to them, as a tenant's does.
+    pub async fn schemas_beside(&mut self) -> Result<Vec<String>, Error> {
+        let list = "SELECT table_schema FROM information_schema.tables WHERE table_type <> 'VIEW' AND table_schema NOT IN \
+            ('information_schema', 'mysql', 'performance_schema', 'sys') GROUP BY table_schema \
+            HAVING SUM(table_name = 'covenant_identity') = 0 ORDER BY 1";
+        self.values([NO_ROWS, list]).await
+    }
+
     /// Lists the ids of the *barriers* here, the tables with which services keep a saga's step from running twice.
     pub async fn barriers(&mut self) -> Result<Vec<String>, Error> {
         let mut barriers = Vec::new();

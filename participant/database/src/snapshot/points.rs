@@ -14,7 +14,7 @@ use super::{Error, Reader};
 use crate::connection::Connection;
 use crate::position::{self, Position};
 use crate::tables::{last_stored, latest_time, read_time, stamp_tag};
-use crate::{Database, Problem, mysql};
+use crate::{Database, Problem, chain, mysql};
 
 /// Both give whole milliseconds of the clock that dates commits.
 const POSTGRES_NOW: &str = "SELECT floor(extract(epoch FROM clock_timestamp()) * 1000)::int8";
@@ -36,6 +36,9 @@ pub struct Point {
     pub time_ms: UnixMillis,
     /// When an agent last stored its marks there, by the coordinator's clock.
     pub stored_ms: UnixMillis,
+    /// How many steps the agent's chain had. A recovery that has skipped a part of the binary log has fewer.
+    #[serde(default)]
+    pub chain: u64,
 }
 
 /// Where a database is, compared with a [`Point`].
@@ -44,6 +47,8 @@ pub struct Point {
 pub enum Recovered {
     /// It lacks the point's beginning, or is another database.
     Early,
+    /// It has the point's beginning, and lacks something before it.
+    Gap,
     /// It is at the point.
     There,
     /// It is at the point, and an earlier restore has given it a new identity.
@@ -135,6 +140,7 @@ impl Marker {
         if let Some(name) = &restore_point {
             (connection.execute(&format!("SELECT pg_create_restore_point('{name}')"))).await?;
         }
+        let chain = chain::length(connection, Tag::of(&self.name)).await?;
         let position = position::read(connection).await?;
         let ask = connection.either(POSTGRES_NOW, MYSQL_NOW);
         let mut now = read_time(connection, ask).await?;
@@ -149,6 +155,7 @@ impl Marker {
             position,
             time_ms,
             stored_ms: 0,
+            chain,
         }))
     }
 
@@ -185,18 +192,20 @@ impl Reader {
     /// # Errors
     /// If a statement fails, as in a database without the agent's tables.
     pub async fn compare_with(&mut self, stamp: i64, point: &Point) -> Result<Recovered, Error> {
-        let (tag, connection) = (stamp_tag(Tag::of(self.name())), &mut self.connection);
+        let (agent, connection) = (Tag::of(self.name()), &mut self.connection);
         let compare = async {
-            let has_end = latest_time(connection, &tag).await? >= point.time_ms;
+            let has_end = latest_time(connection, &stamp_tag(agent)).await? >= point.time_ms;
             let is_used = last_stored(connection).await? > point.stored_ms;
             let joined = format!(
                 "SELECT 1 FROM {}mark WHERE incarnation > 0 LIMIT 1",
                 connection.prefix()
             );
             let is_adopted = connection.rows(&joined).await?.is_empty();
+            let has_gap = chain::length(connection, agent).await? < point.chain;
             Ok(match has_stamp(connection, stamp).await? {
                 true if is_used => Recovered::Used,
                 true if is_adopted => Recovered::Adopted,
+                true if has_gap => Recovered::Gap,
                 true => Recovered::There,
                 false if has_end => Recovered::Late,
                 false => Recovered::Early,

@@ -16,7 +16,7 @@ use crate::template::{Fill, Value};
 
 const MAX_NAME_BYTES: usize = 64;
 
-/// How much the placeholders of one definition may add up to in a server. Otherwise a small request could repeat a long
+/// How much the placeholders of one definition may add up to. Otherwise a small definition could repeat a long
 /// value until memory runs out.
 const MAX_PLACEHOLDER_BYTES: usize = 1024 * 1024;
 
@@ -111,8 +111,8 @@ pub struct Scope {
     id_name: &'static str,
     steps: BTreeSet<String>,
     has_used_id: Cell<bool>,
-    /// `None` if there is no bound.
-    free_bytes: Cell<Option<usize>>,
+    /// What the placeholders have added up to so far.
+    used_bytes: Cell<usize>,
 }
 
 impl Scope {
@@ -133,13 +133,6 @@ impl Scope {
             steps,
             ..Self::default()
         })
-    }
-
-    /// Limits what the placeholders add up to, for a definition that somebody else wrote.
-    #[must_use]
-    pub fn bounded(self) -> Self {
-        self.free_bytes.set(Some(MAX_PLACEHOLDER_BYTES));
-        self
     }
 
     /// Whether a dollar sign begins a placeholder.
@@ -163,15 +156,12 @@ impl Scope {
             ));
         }
         self.has_used_id.set(self.has_used_id() || name == self.id_name);
-        if let Some(free) = self.free_bytes.get() {
-            let bytes = PLACEHOLDER_OVERHEAD_BYTES + value.map_or(0, |value| value.as_str().len());
-            if bytes > free {
-                return Err(format!(
-                    "the placeholders add up to more than MAX_PLACEHOLDER_BYTES, {MAX_PLACEHOLDER_BYTES}; use fewer or \
-                     shorter values"
-                ));
-            }
-            self.free_bytes.set(Some(free - bytes));
+        let bytes = PLACEHOLDER_OVERHEAD_BYTES + value.map_or(0, |value| value.as_str().len());
+        self.used_bytes.update(|used| used + bytes);
+        if self.used_bytes.get() > MAX_PLACEHOLDER_BYTES {
+            return Err(format!(
+                "the placeholders add up to more than MAX_PLACEHOLDER_BYTES, {MAX_PLACEHOLDER_BYTES}; use fewer or shorter values"
+            ));
         }
         Ok(value.cloned())
     }

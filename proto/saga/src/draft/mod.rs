@@ -13,7 +13,7 @@ mod step;
 mod work;
 
 pub use inputs::{Declaration, Input, InputType, Scope, Shape};
-pub use layout::compact;
+pub use layout::{compact, compact_definition};
 pub use ledger::{Account, Release, Reserve, Shorthands, Transfer, Version};
 pub use outcomes::Outcomes;
 pub use step::{Undo, step_kind};

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::*;
+use crate::databases::agent::has_no_proofs;
 
 /// The original keeps its write-ahead log, and so serves as the archive.
 const KEEPS_LOGS: Setup = Setup {
@@ -246,6 +247,57 @@ async fn n11_a_database_that_stopped_early_or_late_or_was_used_is_named() -> Res
     let plain = Setup::default().start().await?;
     let without_log = on(&plain, covenant("backup --site --no-dumps --to none"));
     (without_log.exits(1).await?).says(&["stock: the server cannot be recovered to a point"])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn n11_a_replay_that_skipped_a_file_is_refused_in_each_format_of_the_binary_log() -> Result<()> {
+    let try_format = async |format| {
+        let format = format!("binlog-format={format}");
+        let setup = Setup {
+            mysql: &["log-bin=bin", &format, "server-id=1"],
+            ..KEEPS_LOGS
+        };
+        let (site, stock) = tokio::try_join!(bank(setup), Database::mysql(STOCK, &[]))?;
+        // Between two files nothing is under way, so the replay of the others meets no missing transfer.
+        for name in ["first", "skipped", "last"] {
+            let mut transaction = site.begin(Duration::from_secs(60))?;
+            for database in site.both() {
+                transaction
+                    .prepare(database, &format!("INSERT INTO moves VALUES ('{name}')"))
+                    .await?;
+            }
+            transaction.execute().await?.is("COMMITTED")?;
+            eventually(async || has_no_proofs(&site.stock).await).await?;
+            site.stock.admin("FLUSH BINARY LOGS").await?;
+        }
+        let shown = on(&site, covenant("backup --site --no-dumps --to noon"))
+            .json(0)
+            .await?;
+        option_file(&stock, &site.directory().join("new.cnf"))?;
+        let data = site.stock.data().await?;
+        for (files, expected) in [("134", Some("gap")), ("1234", None)] {
+            stock.admin("DROP DATABASE stock").await?;
+            let replay = format!(
+                "mariadb-binlog --stop-position={} {}/bin.00000[{files}] | mariadb --defaults-file=new.cnf --force",
+                shown.row("points", "name=stock")?.text("position")?,
+                data.display()
+            );
+            shell(replay).dir(site.directory()).await?;
+            // Only "stock" matters here, so the original stands for "orders".
+            let restore = covenant("restore --from noon --data-dir c2 --dry-run").dir(site.directory());
+            let failure = restore
+                .env("COVENANT_DATABASES", urls([&site.orders, &stock]))
+                .json(6)
+                .await?;
+            assert_eq!(
+                failure.at("error.metadata")?["stock"].as_str(),
+                expected,
+                "{format}: {failure}"
+            );
+        }
+        Ok(())
+    };
+    tokio::try_join!(try_format("ROW"), try_format("MIXED")).map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

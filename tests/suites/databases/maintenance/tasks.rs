@@ -38,8 +38,9 @@ async fn is_waiting(site: &Databases, statement: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_table_is_changed_without_a_loss_and_loses_a_row_without_the_plugin() -> Result<()> {
-    let site = bank(Setup::default()).await?;
+async fn a28_a_table_is_changed_without_a_loss_and_a_row_that_is_lost_without_the_plugin_is_listed()
+-> Result<()> {
+    let mut site = bank(Setup::default()).await?;
     let warned = covenant("database check").arg(site.stock.url()).json(0).await?;
     warned.row("problems", "code=metadata_locks severity=warning")?;
     // The tool copies a large table up to its last visible row. The prepared rows come after that.
@@ -57,7 +58,8 @@ async fn a_table_is_changed_without_a_loss_and_loses_a_row_without_the_plugin() 
     tokio::try_join!(site.stock.admin("ALTER TABLE moves DROP COLUMN note"), commit)?;
     is_whole(&site, &[]).await?;
 
-    let transaction = prepared(&site, "z").await?;
+    let mut transaction = prepared(&site, "z").await?;
+    transaction.key = Some("order-z".into());
     let plain = block("pt-online-schema-change")?.replace("--plugin ./quiet.pm", "");
     let mut tool = with_home(&site, on(&site, shell(plain)))?.spawn()?;
     // The row is missed once the tool has taken "y" for the last one. An earlier chunk may just be slow.
@@ -68,7 +70,21 @@ async fn a_table_is_changed_without_a_loss_and_loses_a_row_without_the_plugin() 
     tool.finished(6 * WAIT_LIMIT).await?.exits(0)?;
     let (paid, got) = (content(&site.orders).await?.0, content(&site.stock).await?.0);
     assert_eq!(Vec::from_iter(paid.difference(&got)), ["z"]);
-    Ok(())
+    // The agent judges in order, so it would have listed a transfer of the first change by now.
+    let is_listed = async || site.json(1, "reconcile").await;
+    let report = wait_until("the entry", 3 * WAIT_LIMIT, is_listed).await?;
+    ensure!(report.list("affected")?.len() == 1, "{report}");
+    let entry = format!(
+        r#"transaction_id={} key=order-z has=["orders"] lacks=["stock"]"#,
+        transaction.id
+    );
+    contains(report.row("affected", &entry)?.text("detail")?, &["trigger"])?;
+    site.coordinator.kill_and_restart().await?;
+    site.wait_joined().await?;
+    (site.json(1, "status").await?).has("total_needs=1 needs.0.code=COMMITS_LOST")?;
+    site.stock.run("INSERT INTO moves (name) VALUES ('z')").await?;
+    (site.exits(0, "reconcile settle --all --completed --reason inserted --yes")).await?;
+    is_whole(&site, &[]).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! `init = "once"` creates one log and never a second, and `covenant config check` finds what would stop a start.
+//! A coordinator with databases creates one log and never a second, and `covenant config check` finds what would stop a start.
 
 use covenant_tests::etcd::Etcd;
 use covenant_tests::machine::start;
@@ -11,7 +11,6 @@ async fn configured() -> Result<(TempDir, Shop)> {
     let directory = scratch()?;
     let shop = Shop::start(directory.path()).await?;
     let file = r#"
-        init = "once"
         data_dir = "log"
         listen = "127.0.0.1:0"
         log_format = "json"
@@ -93,6 +92,14 @@ async fn a_log_is_created_only_if_every_database_says_that_it_knows_none() -> Re
         .await?
         .says(&["renamed has worked with the log"])?;
     ensure!(!has("typo"));
+    // An unmounted volume leaves an empty directory, and a saved `config show` has the word `auto`.
+    let unmounted = "mkdir mount; echo 'init = \"auto\"' | cat - covenant.toml >saved.toml
+        covenant serve --config saved.toml --data-dir mount";
+    shell(unmounted)
+        .dir(&directory)
+        .exits(2)
+        .await?
+        .says(&["NO_STORE", "mount the volume"])?;
 
     let etcd = Etcd::start(1, "").await?;
     let on_etcd = format!("--data-dir replica --log {}", etcd.url());
@@ -251,4 +258,41 @@ async fn commands_that_ignored_the_variables_still_do() -> Result<()> {
         ensure!(!shown.stdout.contains("[databases"), "{shown}");
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn a_file_past_a_limit_or_with_a_log_in_clear_text_is_refused_in_printable_words() -> Result<()> {
+    let directory = scratch()?;
+    let databases = |count| {
+        String::from_iter((0..count).map(|at| format!("databases.d{at}.url = 'postgres://u@127.0.0.1/d'\n")))
+    };
+    let remote = "cluster.url = 'etcd://127.0.0.1,etcd.invalid/log'\n";
+    // `config show` connects to nothing.
+    for (file, refusal) in [
+        (databases(2_048), None),
+        (databases(2_049), Some("at most 2048")),
+        (
+            r#""a\u001b[2J\u0007\rb" = 1"#.to_owned(),
+            Some("unknown field `a [2J  b`"),
+        ),
+        (remote.to_owned(), Some("etcd.insecure")),
+        (format!("{remote}cluster.insecure = true"), None),
+        (format!("{remote}insecure = true"), None),
+        (format!("{remote}cluster.tls_dir = 'pki'"), None),
+        (
+            "cluster.url = 'etcd://localhost,127.0.0.2,[::1]:1/log'".to_owned(),
+            None,
+        ),
+    ] {
+        std::fs::write(directory.path().join("covenant.toml"), file)?;
+        let Some(why) = refusal else {
+            with_file(&directory, "config show").exits(0).await?;
+            continue;
+        };
+        for line in ["config show", "config check", "serve"] {
+            with_file(&directory, line).exits(2).await?.says(&[why])?;
+        }
+    }
+    let copy = covenant("log copy --from log --to etcd://etcd.invalid/log --yes").dir(&directory);
+    copy.exits(2).await?.says(&["etcd.insecure"])
 }

@@ -92,7 +92,8 @@ async fn basic_queries_can_neither_write_nor_leave_the_snapshot() -> Result<()> 
             .await?
             .says(&[said])?;
     }
-    Ok(())
+    let quoted = query(&databases, [r"SELECT E'1\x1b[2J\x07\r2'::text::int", SUM]);
+    quoted.exits(1).await?.says(&["1 [2J  2"])
 }
 
 #[tokio::test]

@@ -65,6 +65,7 @@ async fn a_backup_that_would_lack_something_fails_and_leaves_nothing() -> Result
         .says(&["the table transfer was truncated"])?;
     missing_rights_are_named(&site, &path).await?;
     a_pooler_is_refused(&site, &path).await?;
+    a_tenants_schema_is_not_left_out_in_silence(&site, &path).await?;
     assert_eq!(folder.path().read_dir()?.count(), 0);
     a_refresh_and_a_new_table_do_no_harm(&site, &path, programs).await
 }
@@ -89,6 +90,20 @@ async fn a_refresh_and_a_new_table_do_no_harm(site: &Databases, path: &Path, pro
         .exits(0)
         .await
         .map(drop)
+}
+
+async fn a_tenants_schema_is_not_left_out_in_silence(site: &Databases, path: &Path) -> Result<()> {
+    let tenant = site.stock.another("tenant").await?;
+    tenant.run("CREATE TABLE account (balance int)").await?;
+    backup(site, path)
+        .exits(6)
+        .await?
+        .says(&["\"tenant\"", "--no-dumps", "--leave-out"])?;
+    backup(site, &site.directory().join("without"))
+        .words("--leave-out tenant")
+        .exits(0)
+        .await?;
+    tenant.run("DROP TABLE account").await
 }
 
 async fn a_pooler_is_refused(site: &Databases, path: &Path) -> Result<()> {

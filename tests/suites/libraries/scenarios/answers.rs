@@ -152,6 +152,15 @@ async fn is_not_denied(shop: &Shop, answer: &Value) -> Result<()> {
     let found = databases.client().get(id, created, WAIT_LIMIT).await?;
     found.is("UNKNOWN")?;
     databases.exits(7, &format!("tx abort {id}")).await?;
+    let fence = format!(
+        "tx abort {id} --created {}",
+        covenant_kit::parse::time_text(created.context("no time")?)
+    );
+    for line in [fence, format!("tx get {id}")] {
+        databases.exits(7, &line).await?.says(&["is fenced"])?;
+    }
+    let listed = databases.json(0, "tx list").await?;
+    listed.row("transactions", &format!("transaction_id={id} outcome=UNKNOWN"))?;
     databases
         .json(3, &format!("tx show {id}"))
         .await?

@@ -34,8 +34,8 @@ Exit codes:
   2   the file cannot be created at that path, or a database's URL is missing or wrong
   4   the server or a database was not reached
   5   permission was denied
-  6   the file exists, the disk is full, the server cannot take a backup now, a branch stays prepared, or a dump
-      program is missing or has failed
+  6   the file exists, the disk is full, the server cannot take a backup now, a branch stays prepared, a schema
+      would be left out, or a dump program is missing or has failed
   7   the backup was interrupted, or its quiet point did not last, and no file was created
   70  the log is corrupt
 
@@ -66,6 +66,9 @@ pub(crate) struct Args {
     /// With --site: dump nothing, and mark a point for the databases' own point-in-time recovery. The default of --max-hold is then 4s.
     #[arg(long, requires = "site")]
     no_dumps: bool,
+    /// With --site: another schema on a server of MySQL or MariaDB, to which no transaction writes; may be repeated.
+    #[arg(long, value_name = "SCHEMA", requires = "site", value_delimiter = ',')]
+    leave_out: Vec<String>,
     /// With --site: the alert CovenantBackupLate fires unless another site backup follows within this time; "off" ends that. Default: as at the last backup, or 36h. With --no-dumps, a backup counts only if you give this.
     #[arg(long, value_name = "DURATION", env = "COVENANT_NEXT_WITHIN", value_parser = duration_or_off)]
     next_within: Option<Duration>,
@@ -88,6 +91,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             databases: &args.file.databases(&args.databases)?,
             link: &talking_to(covenant_net::Role::Coordinator, &args.endpoint.endpoint)?,
             has_dumps: !args.no_dumps,
+            left_out: &args.leave_out,
         };
         let exit = backup.run(&args.to, args.output).await?;
         // A point that is marked every hour must not hide that the nightly dumps have stopped.

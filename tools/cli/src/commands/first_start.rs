@@ -1,4 +1,4 @@
-//! Tells a first start from a lost log, for `init = "once"`.
+//! Tells a first start from a lost log, for a coordinator with databases.
 //!
 //! An empty directory and an empty store look the same in both cases. But a database remembers every log that it has worked
 //! with, so a new log is created only if all databases answer that they remember none.
@@ -25,7 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) async fn prepare(settings: &Settings) -> Result<JoinSet<()>, Failure> {
     let (config, process) = (&settings.config, &settings.process);
     check_directory(settings).await?;
-    if !config.etcd.is_on() || process.init != Init::Once {
+    if !config.etcd.is_on() || settings.init() != Init::Once {
         return Ok(JoinSet::new());
     }
     let probe = Probe::new(&config.etcd).map_err(|error| cluster_failure(&error))?;
@@ -36,7 +36,7 @@ pub(super) async fn prepare(settings: &Settings) -> Result<JoinSet<()>, Failure>
 pub(super) async fn check_directory(settings: &Settings) -> Result<(), Failure> {
     let (config, process) = (&settings.config, &settings.process);
     let path = process.init.check(&config.data_dir, settings.names_data_dir())?;
-    if process.init != Init::Once || config.etcd.is_on() || !lacks_store(&path) {
+    if settings.init() != Init::Once || config.etcd.is_on() || !lacks_store(&path) {
         return Ok(());
     }
     let lack = format!("there is no store in {}", path.display());
@@ -73,7 +73,8 @@ async fn check_unused(process: &Process, code: &str, lack: &str) -> Result<(), F
             }
             Err(error) => {
                 let why = format!(
-                    "{lack}, and the database {name} cannot say whether there was one before: {error}"
+                    "{lack}, and the database {name} cannot say whether there was one before: {error}. Start again \
+                     when it answers, or give --init if this is certainly the first start"
                 );
                 unanswered = Err(Failure::new(Exit::NeverSent, "DATABASE_UNAVAILABLE", why));
             }

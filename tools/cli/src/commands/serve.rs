@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use covenant_coordinator::config::Retention;
@@ -27,8 +28,9 @@ When the coordinator is ready, it prints one line on stdout:
 {\"ready\":true,\"listen\":\"127.0.0.1:7400\",...}. Logs go to stderr.
 
 With --database, applications can put their own SQL into transactions (docs/guides/databases.md). The ready line
-then waits for the databases' agents, and gives their states. If a database is down or unsuitable, the
-coordinator runs anyway, and the agent logs the reason and keeps trying. Give standbys the same databases.
+then waits for the databases' agents, and gives their states. A new log is created only if all databases say that
+they have never worked with one. Later, the coordinator also runs while a database is down or unsuitable, and the
+agent logs the reason and keeps trying. Give standbys the same databases.
 
 On SIGTERM or SIGINT it refuses new work, waits for running transactions, and stops. It waits for at most
 sessions.drain_ms (10 s by default; also COVENANT_SESSIONS__DRAIN_MS). Participants can still join during that
@@ -36,7 +38,7 @@ time.
 
 On SIGHUP it reads the configuration again, and applies retention.*, tls_*, access_file and insecure. It also
 adds the new databases, and removes each missing one as soon as it has nothing unfinished. Other changes need a
-restart.
+restart. A file that may be incomplete changes nothing.
 
 Every option can also come from a file: see `covenant config show --help`. `covenant config check` tries the
 configuration before a start.
@@ -44,7 +46,7 @@ configuration before a start.
 Exit codes:
   0   stopped
   2   the configuration is wrong, or the directory is in memory or belongs to something else
-  4   with init = \"once\", a database could not be asked whether this is the first start
+  4   there is no store yet, and a database could not be asked whether this is the first start
   5   permission was denied
   6   the port or the directory is in use, or the directory has a newer format
   8   stopped with unfinished transactions, which are listed
@@ -120,9 +122,17 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     setup.retention = Some(retention);
     // They must stop with the server, and the handler of the signal stays.
     let reloading = std::sync::Arc::downgrade(&agents);
+    let applied = Mutex::new(settings.reloaded_keys());
     on_hangup(move || {
         if let Some(agents) = reloading.upgrade() {
-            let (retention, databases) = reload(&args.config, &settings, &gate, &agents)?;
+            let (read, mut applied) = (
+                args.config.load()?,
+                applied.lock().unwrap_or_else(PoisonError::into_inner),
+            );
+            let keys = read.reloaded_keys();
+            keys.check_complete(&applied)?;
+            let (retention, databases) = reload(read, &settings, &gate, &agents)?;
+            *applied = keys;
             changes.send_replace(retention);
             agents.reload(databases);
         }
@@ -171,7 +181,7 @@ fn print_ready(
 
 /// Applies the TLS settings, and returns what else can change. A failure changes nothing.
 fn reload(
-    source: &ConfigArgs,
+    read: Settings,
     started: &Settings,
     gate: &Gate,
     agents: &Running,
@@ -180,7 +190,7 @@ fn reload(
         config: read,
         mut process,
         ..
-    } = source.load()?;
+    } = read;
     let databases = agents.plan(process.databases.clone())?;
     let Config {
         retention,

@@ -1,6 +1,6 @@
 //! Reads where the databases are: from `NAME=URL` arguments, from their variable, or from tables of the configuration.
 
-use covenant_database::Database;
+use covenant_database::{Database, MAX_DATABASES};
 use covenant_kit::{secrets, text_file};
 use covenant_rules::Name;
 use serde::{Deserialize, Serialize};
@@ -82,6 +82,12 @@ impl Address {
         };
         Ok((checked, database.map_err(|why| unusable(why.to_string()))?))
     }
+}
+
+pub(crate) fn check_count(count: usize) -> Result<(), String> {
+    (count <= MAX_DATABASES).ok_or_else(|| {
+        format!("{count} databases are named, and a coordinator takes at most {MAX_DATABASES}; give the others a coordinator of their own")
+    })
 }
 
 /// Reads the arguments or, without any, the variable.

@@ -6,6 +6,7 @@
 
 mod databases;
 mod process;
+mod reload;
 mod variables;
 
 use std::collections::BTreeMap;
@@ -20,8 +21,9 @@ use toml::de::{DeTable, Deserializer};
 use toml::{Table, Value};
 
 use crate::exit::Failure;
+use crate::init::Init;
 use crate::output::say;
-pub(crate) use databases::{Address, VARIABLE as DATABASES_VARIABLE, addresses};
+pub(crate) use databases::{Address, VARIABLE as DATABASES_VARIABLE, addresses, check_count};
 pub(crate) use process::{AgentArgs, Agents, Page, Process, idle_check_period, participant};
 use variables::{PREFIX, is_key, meant_variable};
 
@@ -255,6 +257,14 @@ impl Settings {
         let origin = self.origins.get("data_dir");
         self.config.data_dir != Config::default().data_dir
             || origin.is_some_and(|origin| !origin.starts_with("file "))
+    }
+
+    /// When a store may be created. With databases, `auto` means `once`.
+    pub(crate) fn init(&self) -> Init {
+        match self.process.init {
+            Init::Auto if !self.process.databases.is_empty() && !self.config.etcd.create => Init::Once,
+            given => given,
+        }
     }
 
     /// Every value, by its dotted key.

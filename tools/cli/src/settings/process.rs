@@ -132,6 +132,7 @@ impl Process {
     }
 
     pub(super) fn validate(&self, config: &Config) -> Result<(), String> {
+        databases::check_count(self.databases.len())?;
         for (name, address) in &self.databases {
             address.validate(name)?;
         }

@@ -13,7 +13,7 @@ use covenant_kit::exit::{Exit, Failure};
 use memchr::memmem;
 use tokio::time::{Instant, timeout_at};
 
-use crate::databases::failed;
+use crate::databases::{MAX_NAMED, failed};
 use crate::manifest::unreadable;
 use crate::missing::Missing;
 use crate::outline::{Object, Outline, ROWS};
@@ -36,6 +36,26 @@ pub(crate) fn dump_options(product: Product, with_history: bool) -> String {
         // To read its GTIDs, MySQL's program would lock the whole server.
         _ => format!("{DUMP} --set-gtid-purged=OFF"),
     }
+}
+
+/// Fails if transactions may write to a schema of the server that the backup would lack, unless that is `left_out`.
+pub(crate) async fn refuse_schemas_beside(
+    reader: &mut Reader,
+    own: &str,
+    left_out: &[String],
+) -> Result<(), Failure> {
+    let mut others = reader.schemas_beside().await.map_err(failed)?;
+    others.retain(|schema| schema != own && !left_out.contains(schema));
+    if others.is_empty() {
+        return Ok(());
+    }
+    let (name, count) = (reader.name(), others.len());
+    let why = format!(
+        "{name}: its server has other schemas ({count}), such as {:?}, which a dump would lack. If transactions write there, \
+         as tenants do, back up with --no-dumps. If none does, give --leave-out for each",
+        &others[..count.min(MAX_NAMED)]
+    );
+    Err(Failure::new(Exit::WrongState, "BACKUP_FAILED", why))
 }
 
 /// Waits until a dump has opened its snapshot, and returns its output so far.

@@ -135,6 +135,9 @@ fn certificates(config: &Config) -> Checked {
     let address = address.transpose().map_err(|error| cluster_failure(&error))?;
     let insecure = "insecure is true, so everybody who can connect has all rights";
     let mut warnings = Vec::from_iter(config.insecure.then(|| insecure.to_owned()));
+    if config.etcd.is_exposed() {
+        warnings.push("the connection to etcd is plaintext; set etcd.tls_dir".to_owned());
+    }
     let Some(own) = credentials.certificate() else {
         return Ok(("TLS is off".to_owned(), warnings));
     };
@@ -191,22 +194,14 @@ async fn store(settings: &Settings) -> Option<Checked> {
     let check = async {
         let probe = Probe::new(etcd).map_err(|error| cluster_failure(&error))?;
         let has_log = probe.has_log().await.map_err(|error| cluster_failure(&error))?;
-        let (url, mut warnings) = (probe.url(), probe.warnings().await);
-        let is_local = |member: &str| ["localhost", "127.0.0.1", "[::1]"].contains(&member);
-        let members = etcd.place().unwrap_or_default().0;
-        if members
-            .iter()
-            .any(|one| one.scheme_str() == Some("http") && !one.host().is_some_and(is_local))
-        {
-            warnings.push("the connection to etcd is plaintext; set etcd.tls_dir".to_owned());
-        }
-        match process.init {
+        let (url, warnings) = (probe.url(), probe.warnings().await);
+        match settings.init() {
             _ if has_log => return Ok((format!("{url} has a log"), warnings)),
             Init::Once => first_start::check_store(url, process).await?,
             Init::Always => {}
             Init::Auto | Init::Never if etcd.create => {}
             Init::Auto | Init::Never => {
-                let way = "For a new cluster, set init = \"once\" or give --init; otherwise correct its URL";
+                let way = "For a new cluster, give --init; otherwise correct its URL";
                 return Err(refused(format!("{url} has no log. {way}")));
             }
         }

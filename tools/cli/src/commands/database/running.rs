@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::access::{Results, Test};
 use super::agents::open;
 use crate::exit::Failure;
-use crate::settings::{Address, Agents};
+use crate::settings::{Address, Agents, check_count, refused};
 
 /// How long the ready line waits for the agents to join.
 const JOIN_WAIT: Duration = Duration::from_secs(10);
@@ -75,6 +75,11 @@ impl Running {
     }
 
     pub(crate) fn plan(&self, wanted: Addresses) -> Result<Change, Failure> {
+        if wanted.is_empty() && !self.all().is_empty() {
+            let why = "the configuration names no database, so it may be incomplete; removing the last one needs a restart";
+            return Err(refused(why));
+        }
+        check_count(wanted.len()).map_err(refused)?;
         let mut added = Vec::new();
         for (name, address) in &wanted {
             // One that is leaving may be gone by the time of the change.
@@ -91,10 +96,6 @@ impl Running {
     /// Returns the number of agents that it has started.
     pub(crate) fn apply(&self, Change { wanted, added }: Change) -> usize {
         let mut all = self.all();
-        if wanted.is_empty() && !all.is_empty() {
-            tracing::warn!("the configuration names no database and may be incomplete, so none is removed");
-            return 0;
-        }
         if wanted.len() > FEW_DATABASES {
             let mut files = getrlimit(Resource::Nofile);
             files.current = files.maximum;

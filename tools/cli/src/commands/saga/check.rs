@@ -53,6 +53,8 @@ pub(super) fn run(args: Args) -> Result<Exit, Failure> {
     let file::Read {
         definition, has_id, ..
     } = file::read(&args.file, &args.set, id)?;
+    let encoded = BASE64_STANDARD.encode(definition.encode_to_vec());
+    let definition = covenant_saga::with_safe_repeats(definition);
     let steps = definition.steps.iter().map(|step| {
         Object::default()
             .with("name", &step.name)
@@ -67,7 +69,7 @@ pub(super) fn run(args: Args) -> Result<Exit, Failure> {
         .with_list("steps", steps)
         .with(
             "definition_base64",
-            (args.id.is_some() || !has_id).then(|| BASE64_STANDARD.encode(definition.encode_to_vec())),
+            (args.id.is_some() || !has_id).then_some(encoded),
         )
         .with_list("payloads", definition.steps.iter().flat_map(payloads));
     args.output.one(&shown, |wide| {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use covenant_saga::draft::{Payload, Scope};
+use covenant_saga::draft::{Payload, Scope, compact};
 use serde::de::{self, Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use serde_saphyr::Spanned;
@@ -37,7 +37,10 @@ impl Payloads<'_> {
         json: Option<Json>,
         base64: Option<String>,
     ) -> Result<Payload, String> {
-        let json = json.map(|json| self.json("json", &json)).transpose()?;
+        let within_limits = |text: String| compact(&text).map_err(|why| format!("`json`: {why}"));
+        let json = json
+            .map(|json| self.json("json", &json).and_then(within_limits))
+            .transpose()?;
         Ok(Payload { text, json, base64 })
     }
 

@@ -28,8 +28,8 @@ Exit codes:
   7   UNKNOWN (also when the command is interrupted)
 
 An id that never ran is NOT_FOUND. With --created the id is fenced instead: if a request with that id is still
-on its way, it is aborted when it arrives. Do not fence a transaction that may have committed in one database
-without the coordinator: its id would be shown as ABORTED.
+on its way, it is aborted when it arrives. A library's id is fenced too, but stays UNKNOWN, because a
+transaction that writes to one database commits without the coordinator.
 
 Examples:
   covenant tx abort T100

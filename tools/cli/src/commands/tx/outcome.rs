@@ -4,6 +4,7 @@
 
 use covenant_agent::xa::{MAY_HAVE_COMMITTED_ALONE, first_run};
 use covenant_client::{Error, Outcome, UnixMillis, Unknown, Why, from_timestamp};
+use covenant_rules::AbortReason;
 use tonic::Status;
 
 use crate::args::{EndpointArgs, tx_command};
@@ -80,6 +81,12 @@ fn is_unrecorded(unknown: &Unknown) -> bool {
     (unknown.known.as_ref()).is_some_and(|view| view.detail == MAY_HAVE_COMMITTED_ALONE)
 }
 
+/// Whether the id may have committed only without the coordinator.
+fn is_fenced(unknown: &Unknown) -> bool {
+    let reason = unknown.known.as_ref().and_then(|view| view.reason.as_ref());
+    reason.is_some_and(|reason| reason.code == AbortReason::Fence.code())
+}
+
 /// What an outcome means, and the commands to run next, the safest first.
 fn advice(
     outcome: &Outcome,
@@ -126,7 +133,11 @@ fn advice(
         Outcome::Unknown(unknown) if is_unrecorded(unknown) => format!(
             "the outcome of {id} is UNKNOWN: {unknown}\nIf it wrote to one database, only that database can tell: look \
              for its key with `covenant tx show --key KEY`, or for its changes. If its library reported the reason \
-             UNKNOWN, it cannot commit without the coordinator, and this decides it: {fence}"
+             UNKNOWN, it cannot commit without the coordinator, and this stops it: {fence}"
+        ),
+        Outcome::Unknown(unknown) if is_fenced(unknown) => format!(
+            "the outcome of {id} is UNKNOWN: {unknown}\nIf its library reported the reason UNKNOWN, it is aborted. Otherwise \
+             only its database can tell: look for its key with `covenant tx show --key KEY`, or for its changes."
         ),
         Outcome::Unknown(unknown) => {
             next.push(get);

@@ -1,0 +1,59 @@
+//! Carries out the reads and the report by which [`crate::triggers`] finds the commits that a new trigger may have missed.
+
+use covenant_agent::BranchId;
+use covenant_agent::progress::MAX_RELEASED;
+
+use super::work::Work;
+use crate::Error;
+use crate::connection::Connection;
+use crate::triggers::Look;
+
+impl Work<'_> {
+    /// Runs the statement that commits this branch, and remembers it for the next sweep.
+    pub(super) async fn commit<T>(
+        &self,
+        branch: &BranchId,
+        statement: impl AsyncFnOnce(&mut Connection) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let Some(triggers) = self.triggers else {
+            return self.write(statement).await;
+        };
+        let commit = async |connection: &mut Connection| {
+            if triggers.lock().wants_look(branch) {
+                match Look::take(connection).await {
+                    // A commit must not depend on it. The sweep says why it fails.
+                    Err(Error::Statement(_)) => {}
+                    look => {
+                        let look = look?;
+                        triggers.lock().note_look(&look);
+                    }
+                }
+            }
+            // A statement without an answer may have committed too.
+            let result = statement(connection).await;
+            triggers.lock().note_commit(branch.clone());
+            result
+        };
+        self.write(commit).await
+    }
+
+    /// Checks the commits since the last sweep, and reports those that a trigger may have missed.
+    pub(super) async fn report_untriggered(&self) -> Result<(), Error> {
+        let Some(triggers) = self.triggers.filter(|triggers| triggers.lock().has_commits()) else {
+            return Ok(());
+        };
+        let look = self.pool.with(Look::take).await?;
+        let missed = triggers.lock().judge(&look);
+        for branches in missed.chunks(MAX_RELEASED) {
+            self.coordinator
+                .report_untriggered(&self.tables.ids(branches))
+                .await?;
+            triggers.lock().forget(branches);
+        }
+        // An agent that rests would not sweep again.
+        if triggers.lock().has_commits() {
+            self.activity.note();
+        }
+        Ok(())
+    }
+}
