@@ -397,6 +397,13 @@ impl Server {
         self.process.says(texts).await
     }
 
+    /// Deletes the stopped coordinator's directory, and starts it with a new log.
+    pub async fn restart_with_new_log(&mut self) -> Result<()> {
+        std::fs::remove_dir_all(self.data_dir())?;
+        self.respawn_as(&self.launch.plain().without("--init").argument("--init"))?;
+        self.wait_ready().await
+    }
+
     /// Sends SIGKILL, starts it again and waits until it is ready.
     pub async fn kill_and_restart(&mut self) -> Result<()> {
         self.kill()?;

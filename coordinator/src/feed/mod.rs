@@ -215,8 +215,8 @@ impl Feed {
         self.oldest_unread = self.store.header_or_next(position);
         self.store.is_full_from(self.oldest_unread).then(|| {
             format!(
-                "events that the consumer {name} has not read fill the feed; start it, delete it with `covenant event consumer \
-                 delete`, or raise events.max_bytes"
+                "events that the consumer {name} has not read fill the feed; start it, end its backlog with `covenant event consumer \
+                 delete` or `reset`, or raise events.max_bytes"
             )
         })
     }

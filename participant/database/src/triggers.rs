@@ -41,7 +41,7 @@ pub(crate) struct Look {
     answered: Instant,
     now: UnixMillis,
     triggers: Vec<UnixMillis>,
-    /// When the last quiet point began, and until when it waited at most.
+    /// When the last quiet point began, and until when it waited at most. One that has succeeded has no end.
     quiet: (UnixMillis, UnixMillis),
 }
 
@@ -70,18 +70,26 @@ impl Look {
     }
 }
 
-/// Tells the agent that a quiet point begins, and waits for at most `patience`. It writes only just after a new trigger.
-pub(crate) async fn note_quiet_point(connection: &mut Connection, patience: Duration) -> Result<(), Error> {
+/// Tells the agent that a quiet point begins, and waits for at most `patience`. It writes only just after a new trigger, and
+/// then returns the statement which tells that the quiet point has outwaited every branch.
+pub(crate) async fn note_quiet_point(
+    connection: &mut Connection,
+    patience: Duration,
+) -> Result<Option<String>, Error> {
     let (Look { now, triggers, .. }, [tag, log]) = (Look::take(connection).await?, QUIET_ROW);
     if triggers.iter().all(|time| time + QUIET_WITHIN_MS < now) {
-        return Ok(());
+        return Ok(None);
     }
     let until = now + patience.as_millis() as u64;
     let write = format!(
         "INSERT INTO covenant_mark (tag, log, incarnation, bits, log_position) VALUES ('{tag}', '{log}', 0, {until}, {now}) \
          ON DUPLICATE KEY UPDATE bits = {until}, log_position = {now}"
     );
-    connection.execute(&write).await
+    connection.execute(&write).await?;
+    Ok(Some(format!(
+        "UPDATE covenant_mark SET bits = {} WHERE tag = '{tag}' AND log = '{log}' AND log_position = {now}",
+        i64::MAX
+    )))
 }
 
 /// One agent's recent commits and the triggers that it has seen. They outlive its sessions.

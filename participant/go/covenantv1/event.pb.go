@@ -688,7 +688,7 @@ type Consumer struct {
 	// How many unacknowledged events are no longer kept. If any, the consumer gets no events until an operator resets it.
 	Missed uint64 `protobuf:"varint,6,opt,name=missed,proto3" json:"missed,omitempty"`
 	// The fraction of the retention, by time or by size, that its oldest unacknowledged event has used up. At 1 that
-	// event expires.
+	// event expires by its age, or the feed is full.
 	RetentionUsed float64 `protobuf:"fixed64,7,opt,name=retention_used,json=retentionUsed,proto3" json:"retention_used,omitempty"`
 	// How many dead letters it has, in any state.
 	DeadLetters uint64 `protobuf:"varint,8,opt,name=dead_letters,json=deadLetters,proto3" json:"dead_letters,omitempty"`

@@ -66,7 +66,10 @@ impl Losses {
     pub fn plan(&self, inventory: &Inventory) -> (Vec<LossRecord>, bool) {
         let (identity, holds_name) = (inventory.identity, inventory.has_acknowledged);
         let here = Some(ids::lineage(identity));
-        let known = |one: &Missing| self.entries.get(&place(&one.loss));
+        // An entry about a trigger says that the database has the commit.
+        let is_about_lack =
+            |known: &&LossRecord| known.loss.as_ref().map(Kind::of) != Some(Kind::Untriggered);
+        let known = |one: &Missing| self.entries.get(&place(&one.loss)).filter(is_about_lack);
         let acknowledged = || inventory.missing.iter().filter(|one| one.is_acknowledged);
         let went_back = acknowledged().any(|one| known(one).is_none());
         let has_correction = |known: &LossRecord| (1..=inventory.position).contains(&known.settled_at);

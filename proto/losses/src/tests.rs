@@ -97,6 +97,22 @@ fn a15_the_losses_of_a_wrong_copy_are_withdrawn_when_the_right_one_is_back() {
 }
 
 #[test]
+fn a28_a_commit_that_is_listed_for_a_trigger_can_still_be_lost() {
+    let (losses, inventory) = (&mut Losses::default(), lacking(1..2));
+    let loss = Loss {
+        until: Some(timestamp(2_000)),
+        detail: Kind::Untriggered.entry().detail,
+        ..inventory.missing[0].loss.clone()
+    };
+    assert_eq!(Kind::of(&loss), Kind::Untriggered);
+    losses.apply(LossRecord {
+        loss: Some(loss),
+        ..LossRecord::default()
+    });
+    assert_eq!(take(losses, &inventory), (true, "t1".into()));
+}
+
+#[test]
 fn a15_an_admitted_copy_keeps_its_losses_although_its_mark_passes_them() {
     let losses = &mut Losses::default();
     take(losses, &lacking(1..3));

@@ -55,11 +55,21 @@ pub struct Setup<'a> {
     pub coordinator: Option<&'a dyn Fn(Launch) -> Launch>,
     /// Runs both agents in one `covenant database run`, instead of inside the coordinator.
     pub separate_agents: bool,
+    /// Gives `--init`, which the coordinator needs if the databases have worked with another log.
+    pub init: bool,
     /// Also starts [`LEDGER_A`], where alice has [`OPENING`] and bob has nothing.
     pub ledger: bool,
 }
 
 impl Setup<'_> {
+    /// For a further coordinator of databases that are in use.
+    pub fn further() -> Self {
+        Self {
+            init: true,
+            ..Self::default()
+        }
+    }
+
     /// Starts only the servers, and returns "orders" and "stock". They do not have the agent's tables yet.
     pub async fn servers(&self) -> Result<(Database, Database)> {
         tokio::try_join!(
@@ -80,6 +90,9 @@ impl Setup<'_> {
         let mut launch = Launch::coordinator(&directory.path().join("c1"))?;
         if !self.separate_agents {
             launch = launch.with_database(&orders).with_database(&stock);
+        }
+        if self.init {
+            launch = launch.argument("--init");
         }
         if let Some(change) = self.coordinator {
             launch = change(launch);

@@ -160,7 +160,7 @@ async fn a2_a_decision_outlives_the_coordinator_its_agents_and_both_databases() 
 async fn two_coordinators_share_the_databases_under_the_same_names() -> Result<()> {
     let (orders, stock) = Setup::default().servers().await?;
     // At the same time, so that both find the agent's tables missing.
-    let setup = Setup::default();
+    let setup = Setup::further();
     let start = || setup.start_on(orders.clone(), stock.clone());
     let (mut one, other) = tokio::try_join!(start(), start())?;
     create_tables(&one).await?;

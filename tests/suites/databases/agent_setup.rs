@@ -146,10 +146,9 @@ async fn default_settings_and_a_pooler_are_refused_and_shown_in_the_status() -> 
     .await?;
 
     let launch = Launch::coordinator(&directory.path().join("c1"))?.with_database(&orders);
-    let coordinator = launch
-        .argument(format!("--database=pooled={}", orders.url_at(address)))
-        .start()
-        .await?;
+    let launch = launch.argument(format!("--database=pooled={}", orders.url_at(address)));
+    launch.command()?.exits(4).await?.says(&["pool_mode", "--init"])?;
+    let coordinator = launch.argument("--init").start().await?;
     coordinator
         .ready()
         .has("databases.orders=failing databases.pooled=failing")?;

@@ -4,6 +4,7 @@
 //! blocks, which build and install, are not run.
 
 use covenant_tests::console::{Step, steps};
+use covenant_tests::databases::Setup;
 use covenant_tests::prelude::*;
 use covenant_tests::process::Family;
 use covenant_tests::python::python;
@@ -36,8 +37,12 @@ async fn kept() -> Result<()> {
         tour.iter().any(|step| step.line == example),
         "the README lacks {example}"
     );
+    let (orders, stock) = Setup::default().servers().await?;
+    let own = format!("export ORDERS_URL={} STOCK_URL={}", orders.url(), stock.url());
+    let check = tour.iter().position(|step| step.line.contains("database check"));
+    let (on_kept, on_own) = tour.split_at(check.context("the README has no step for one's own databases")?);
     contains(
-        &follow(tour, &printed("export ")).await?,
+        &(follow(on_kept, &printed("export ")).await? + &follow(on_own, &own).await?),
         &[
             "placed order",
             "(8 rows)",

@@ -400,8 +400,7 @@ async fn a17_a_new_coordinator_finds_what_a_lost_one_left_half_done() -> Result<
         half.branches[0].1
     );
     databases.orders.admin(&proof).await?;
-    std::fs::remove_dir_all(databases.coordinator.data_dir())?;
-    databases.coordinator.restart().await?;
+    databases.coordinator.restart_with_new_log().await?;
     eventually(async || {
         let report = databases.json(1, "reconcile").await?;
         report.row(

@@ -12,6 +12,7 @@ const SEPARATE: Setup = Setup {
     mysql: &[],
     coordinator: None,
     separate_agents: true,
+    init: false,
     ledger: false,
 };
 
@@ -272,12 +273,11 @@ async fn a23_what_a_database_has_lost_with_the_coordinator_is_shown_and_not_doub
     drop(lock);
     orders.kill().await?;
     standby.take_over(orders).await?;
-    std::fs::remove_dir_all(databases.coordinator.data_dir())?;
+    databases.coordinator.restart_with_new_log().await?;
+    databases.wait_joined().await?;
     // The list outlasts a restart.
-    for _ in 0..2 {
-        databases.coordinator.kill_and_restart().await?;
-        databases.wait_joined().await?;
-    }
+    databases.coordinator.kill_and_restart().await?;
+    databases.wait_joined().await?;
     let status = databases.json(1, "status").await?;
     status.row("needs", "code=LOG_REPLACED")?;
     status.row("needs", "code=COMMITS_LOST participant=orders")?;
@@ -345,7 +345,7 @@ async fn a23_a_restored_coordinator_doubts_only_a_database_that_is_behind() -> R
 async fn a23_the_log_of_a_coordinator_that_shares_the_databases_is_listed_only_until_it_commits() -> Result<()>
 {
     let first = begin(Setup::default()).await?;
-    let second = Setup::default()
+    let second = Setup::further()
         .start_on(first.orders.clone(), first.stock.clone())
         .await?;
     second
@@ -362,6 +362,7 @@ async fn a23_the_log_of_a_coordinator_that_shares_the_databases_is_listed_only_u
         let team =
             Launch::coordinator(&directory.path().join(dir))?.argument(format!("--shared-with={named}"));
         let team = team
+            .argument("--init")
             .with_database(&billing)
             .with_database(&first.stock)
             .start()
@@ -414,5 +415,6 @@ async fn a29_a_log_whose_restored_successor_has_committed_decides_nothing() -> R
     })
     .await?;
     databases.coordinator.says(&["restored from this one"]).await?;
-    order(&databases, 3, LONG).await?.execute().await?.is("UNKNOWN")
+    let refused = order(&databases, 3, LONG).await?.execute().await;
+    contains(&format!("{:?}", refused.err()), &["NOT_RUN", "SUSPECT"])
 }

@@ -68,8 +68,8 @@ async fn e8_unread_events_stay_and_fill_the_feed_until_they_are_read_or_too_old(
     let with_event = "transfer --from ledger-a/alice --to ledger-b/bob --amount 1 --event";
     for _ in 0..2 {
         cluster.exits(1, "status").await?.prints(&["FEED_FULL"])?;
-        let refused = cluster.exits(4, &format!("{with_event} --timeout 1s")).await?;
-        refused.says(&["FEED_FULL", "consumer c ", "event consumer delete"])?;
+        let refused = cluster.exits(6, with_event).await?;
+        refused.says(&["FEED_FULL", "consumer c ", "event consumer delete", "reset"])?;
         // A repeat gets its outcome, and a transaction without events runs.
         publish(&cluster, "T11", &large).await?;
         cluster.commits(&Transfer::new("plain", 1)).await?;

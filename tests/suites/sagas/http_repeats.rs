@@ -27,7 +27,12 @@ async fn g18_a_lost_response_is_followed_by_a_repeat_only_if_the_step_or_its_met
     ]) {
         std::fs::write(&file, definition(&format!("request: {method} /ship{keys}")))?;
         assert_eq!(
-            run("check").await?.stdout.contains("not repeatable"),
+            covenant("saga check")
+                .arg(&file)
+                .exits(0)
+                .await?
+                .stdout
+                .contains("not repeatable"),
             !is_repeated
         );
         run(&format!("store ship@{number} --reason test")).await?;
@@ -91,7 +96,7 @@ async fn g18_a_saga_and_a_definition_from_before_the_upgrade_are_still_repeated_
     }
     let work =
         "http: api, request: POST /v1, json: {lines: $lines}, key-header: Request-Id, done-if: {state: paid}";
-    for (keys, exit) in [(", repeatable: true", 0), (", repeatable: false", 2), ("", 0)] {
+    for (keys, exit) in [(", repeatable: true", 0), (", repeatable: false", 1), ("", 0)] {
         std::fs::write(
             &file,
             format!("inputs: {{lines: list}}\nsteps: [{{name: pay, pivot: true, do: {{{work}{keys}}}}}]"),

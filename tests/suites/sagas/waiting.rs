@@ -83,7 +83,7 @@ async fn a_failing_or_held_compensation_is_a_need_beside_good_sagas_and_after_a_
     std::fs::write(&file, format!("[api]\nurl = 'http://{}'\n", api.address()?))?;
     let mut cluster = plan.set("http_services", file.display()).start().await?;
     let steps = "steps: [{name: charge, backoff: 1h, do: {http: api, request: POST /charges}, \
-                 undo: {http: api, request: POST /refunds}}, {name: ship, pivot: true, do: {http: api, request: POST /ship}}]";
+                 undo: {http: api, request: POST /refunds, repeatable: true}}, {name: ship, pivot: true, do: {http: api, request: POST /ship}}]";
     std::fs::write(cluster.directory().join("order.yaml"), steps)?;
     for (id, shipping, refund) in [
         ("failing", "400 No", Some("500 Broken")),

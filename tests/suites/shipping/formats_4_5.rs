@@ -93,7 +93,7 @@ async fn a_coordinator_of_format_5_ends_what_it_left_in_doubt_also_after_retenti
 
 #[tokio::test]
 async fn the_agents_tables_of_format_1_keep_their_keys_and_take_new_branches() -> Result<()> {
-    let (fixture, setup) = (unpack(FIXTURE)?, Setup::default());
+    let (fixture, setup) = (unpack(FIXTURE)?, Setup::further());
     let (python, (orders, stock)) = tokio::try_join!(python(), setup.servers())?;
     for database in [&orders, &stock] {
         let dump = read_to_string(fixture.path().join(format!("{}.sql", database.name)))?;

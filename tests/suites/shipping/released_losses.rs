@@ -13,14 +13,14 @@ use super::released::{clock_after, unpack};
 
 const FIXTURE: &str = "656b1a42";
 
-/// Starts one of the fixture's coordinators, with the agents of these databases.
+/// Starts one of the fixture's coordinators or a new one, with the agents of these databases.
 pub(super) async fn start(
     fixture: &Path,
     name: &str,
     hours: i64,
     databases: &[Database],
 ) -> Result<(Server, Clock)> {
-    let launch = Launch::coordinator(&fixture.join(name))?;
+    let launch = Launch::coordinator(&fixture.join(name))?.argument("--init");
     let launch = databases.iter().fold(launch, Launch::with_database);
     let (clock, _) = clock_after(fixture, hours)?;
     let coordinator = clock.governs(launch).start().await?;

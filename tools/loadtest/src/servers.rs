@@ -116,7 +116,7 @@ impl Servers {
     ) -> Result<Self, Failure> {
         let mut servers = Self::empty()?;
         let flags = (databases.each_ref()).map(|(name, url)| format!("--database={name}={url}"));
-        let serve = [&["serve", &flags[0], &flags[1]], more].concat();
+        let serve = [&["serve", "--init", &flags[0], &flags[1]], more].concat();
         servers.start(Role::Coordinator, "coordinator", &serve).await?;
         let coordinator = &servers.children[0];
         let is_missing = |name: &&str| coordinator.ready["databases"][name] != "joined";

@@ -299,7 +299,7 @@ pub(super) async fn side_effects(connection: &mut Conn) -> Result<Vec<Problem>, 
         "metadata_locks",
         "in MariaDB, a prepared branch holds no metadata lock".into(),
         "a new trigger misses its rows, so a tool such as pt-online-schema-change can drop them. The agent reports \
-         that for the tables on which it has a right",
+         that for the tables of its own schema on which it has a right",
         "/* if you use such a tool, follow docs/operating/tasks.md */",
     );
     found.extend(is_mariadb.then(|| unlocked.warning()));

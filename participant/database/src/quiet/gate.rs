@@ -49,6 +49,8 @@ pub(super) struct Gate {
     /// The answer to [`MYSQL_PREPARES`] when the database had got quiet. A change shows that something was prepared
     /// since.
     prepares: Vec<Vec<String>>,
+    /// The statement that tells the agent of a quiet point after a new trigger (A28).
+    success: Option<String>,
 }
 
 impl Gate {
@@ -61,9 +63,10 @@ impl Gate {
                 )),
                 other => other,
             })?;
+            let mut success = None;
             if let Connection::MySql(_) = connection {
                 if tables::describe(&mut connection).await?.0.starts_with("MariaDB") {
-                    triggers::note_quiet_point(&mut connection, patience).await?;
+                    success = triggers::note_quiet_point(&mut connection, patience).await?;
                 }
                 connection.execute(MYSQL_SESSION).await?;
             }
@@ -75,6 +78,7 @@ impl Gate {
                 failures: 0,
                 oldest: stored.saturating_sub(MAX_DURATION_MS),
                 prepares: Vec::new(),
+                success,
             })
         };
         connect
@@ -241,7 +245,12 @@ impl Gate {
     }
 
     /// A server that does not answer ends the session by itself.
-    pub(super) async fn disconnect(self) {
+    pub(super) async fn disconnect(mut self, was_quiet: bool) {
+        if let Some(success) = self.success.filter(|_| was_quiet) {
+            // Without it, the agent lists too much, and never too little.
+            let tell = format!("ROLLBACK; {success}; COMMIT");
+            drop(timeout(MAX_SILENCE, self.connection.execute(&tell)).await);
+        }
         drop(timeout(MAX_SILENCE, self.connection.close()).await);
     }
 }

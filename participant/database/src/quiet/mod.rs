@@ -64,7 +64,7 @@ impl Quiet {
         match quiet.try_until(Instant::now() + patience).await {
             Ok(()) => Ok(quiet),
             Err(error) => {
-                quiet.end().await;
+                quiet.end(false).await;
                 Err(error)
             }
         }
@@ -154,12 +154,12 @@ impl Quiet {
         };
         let late = |_| Err(Error::Broken(format!("its limit of {limit:?} has passed")));
         let covered = timeout(limit, async { tokio::try_join!(work, watch) }).await;
-        self.end().await;
+        self.end(true).await;
         covered.unwrap_or_else(late).map(|(result, ())| result)
     }
 
-    async fn end(self) {
-        join_all(self.0.into_iter().map(Gate::disconnect)).await;
+    async fn end(self, was_quiet: bool) {
+        join_all(self.0.into_iter().map(|gate| gate.disconnect(was_quiet))).await;
     }
 }
 

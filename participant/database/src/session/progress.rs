@@ -9,9 +9,9 @@ use std::time::Duration;
 use covenant_agent::progress::{Plan, Progress, Reading, Stored};
 use covenant_rules::{Floor, Lsn, UnixMillis};
 
-use crate::Error;
 use crate::connection::Connection;
 use crate::tables::{self, Tables};
+use crate::{Error, chain};
 
 /// The most proofs that one statement looks for. MariaDB turns a longer list into a temporary table.
 const CHUNK: usize = 999;
@@ -92,6 +92,23 @@ impl Writer {
         let written = connection.in_transaction(self.max_silence, write).await?;
         self.rules().note_written(&plan, written);
         Ok(())
+    }
+
+    /// Adds a step to the chain although no mark has risen, because the database may have had commits of its own (N11).
+    pub(super) async fn advance_chain(&self, connection: &mut Connection) -> Result<(), Error> {
+        if let Connection::Postgres(_) = connection {
+            return Ok(());
+        }
+        if connection
+            .rows("SELECT 1 FROM DUAL WHERE @@log_bin")
+            .await?
+            .is_empty()
+        {
+            return Ok(());
+        }
+        let (_turn, step) = (self.turn.lock().await, chain::advance(self.tables.tag));
+        self.guarded(connection, async |connection| connection.execute(&step).await)
+            .await
     }
 
     /// Makes a change that commits only if the agent's row has not gone back. So it never deletes the proofs of a dump

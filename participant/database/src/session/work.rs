@@ -302,7 +302,12 @@ impl<'a> Work<'a> {
                 connection.check_again(self.database.mysql().as_deref()).await?;
             }
             if !sweep.is_brief {
+                let marks = || (self.progress.stored().position, self.progress.stored().low_water);
+                let before = marks();
                 self.progress.store(connection, sweep.progress).await?;
+                if sweep.checks && marks() == before {
+                    self.progress.advance_chain(connection).await?;
+                }
             }
             if sweep.checks && self.has_other_logs {
                 self.close_other_logs(connection).await?;

@@ -136,7 +136,7 @@ async fn another_coordinators_transaction_is_no_victim(bank: &Bank) -> Result<()
     let blind = |launch: Launch| launch.argument("--no-deadlock-detection");
     let setup = Setup {
         coordinator: Some(&blind),
-        ..Setup::default()
+        ..Setup::further()
     };
     let other = setup.start_on(bank.all[0].clone(), bank.all[2].clone()).await?;
     let [older] = bank.begin();

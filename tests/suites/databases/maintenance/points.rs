@@ -11,6 +11,7 @@ const KEEPS_LOGS: Setup = Setup {
     mysql: BINLOG,
     coordinator: None,
     separate_agents: false,
+    init: false,
     ledger: false,
 };
 
@@ -251,7 +252,7 @@ async fn n11_a_database_that_stopped_early_or_late_or_was_used_is_named() -> Res
 
 #[tokio::test(flavor = "multi_thread")]
 async fn n11_a_replay_that_skipped_a_file_is_refused_in_each_format_of_the_binary_log() -> Result<()> {
-    let try_format = async |format| {
+    let try_format = async |format, skips_local_commit| {
         let format = format!("binlog-format={format}");
         let setup = Setup {
             mysql: &["log-bin=bin", &format, "server-id=1"],
@@ -260,14 +261,25 @@ async fn n11_a_replay_that_skipped_a_file_is_refused_in_each_format_of_the_binar
         let (site, stock) = tokio::try_join!(bank(setup), Database::mysql(STOCK, &[]))?;
         // Between two files nothing is under way, so the replay of the others meets no missing transfer.
         for name in ["first", "skipped", "last"] {
-            let mut transaction = site.begin(Duration::from_secs(60))?;
-            for database in site.both() {
-                transaction
-                    .prepare(database, &format!("INSERT INTO moves VALUES ('{name}')"))
-                    .await?;
+            let insert = format!("INSERT INTO moves VALUES ('{name}')");
+            if name == "skipped" && skips_local_commit {
+                site.stock.run(&insert).await?;
+                let chain = "SELECT max(log) + 0 FROM covenant_mark WHERE tag LIKE 'l%'";
+                // The first step may still belong to the commit before.
+                let wanted = site.stock.number(chain).await? + 2;
+                wait_until("two sweeps", 3 * WAIT_LIMIT, async || {
+                    ensure!(site.stock.number(chain).await? >= wanted);
+                    Ok(())
+                })
+                .await?;
+            } else {
+                let mut transaction = site.begin(Duration::from_secs(60))?;
+                for database in site.both() {
+                    transaction.prepare(database, &insert).await?;
+                }
+                transaction.execute().await?.is("COMMITTED")?;
+                eventually(async || has_no_proofs(&site.stock).await).await?;
             }
-            transaction.execute().await?.is("COMMITTED")?;
-            eventually(async || has_no_proofs(&site.stock).await).await?;
             site.stock.admin("FLUSH BINARY LOGS").await?;
         }
         let shown = on(&site, covenant("backup --site --no-dumps --to noon"))
@@ -297,7 +309,7 @@ async fn n11_a_replay_that_skipped_a_file_is_refused_in_each_format_of_the_binar
         }
         Ok(())
     };
-    tokio::try_join!(try_format("ROW"), try_format("MIXED")).map(drop)
+    tokio::try_join!(try_format("ROW", true), try_format("MIXED", false)).map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

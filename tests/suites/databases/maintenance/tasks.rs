@@ -58,6 +58,9 @@ async fn a28_a_table_is_changed_without_a_loss_and_a_row_that_is_lost_without_th
     tokio::try_join!(site.stock.admin("ALTER TABLE moves DROP COLUMN note"), commit)?;
     is_whole(&site, &[]).await?;
 
+    let waited_until = "SELECT bits FROM covenant_mark WHERE tag LIKE 'q%'";
+    assert_eq!(site.stock.number(waited_until).await?, i64::MAX);
+
     let mut transaction = prepared(&site, "z").await?;
     transaction.key = Some("order-z".into());
     let plain = block("pt-online-schema-change")?.replace("--plugin ./quiet.pm", "");

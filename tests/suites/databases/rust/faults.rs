@@ -52,8 +52,7 @@ async fn every_answer_is_true_when_answers_are_lost_and_the_coordinator_restarts
     });
     let replace = async {
         worked.notified().await;
-        std::fs::remove_dir_all(databases.coordinator.data_dir())?;
-        databases.coordinator.restart().await?;
+        databases.coordinator.restart_with_new_log().await?;
         databases.wait_joined().await?;
         Ok(replaced.set(())?)
     };

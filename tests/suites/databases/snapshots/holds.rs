@@ -153,7 +153,7 @@ async fn a_snapshot_is_refused_while_a_database_lacks_a_commit_or_is_down() -> R
 #[tokio::test]
 async fn another_coordinator_refuses_snapshots_only_while_its_traces_are_recent() -> Result<()> {
     let databases = bank(Setup::default()).await?;
-    let other = Setup::default()
+    let other = Setup::further()
         .start_on(databases.orders.clone(), databases.stock.clone())
         .await?;
     prepared(&other).await?.execute().await?.is("COMMITTED")?;

@@ -302,7 +302,7 @@ async fn n9_a_copy_on_the_same_servers_cannot_be_mixed_up_with_its_original() ->
     copy.exits(1, "status").await?.prints(&["OTHER_SITE"])?;
     assert_eq!(
         site.stock
-            .number("SELECT count(DISTINCT log) FROM covenant_mark")
+            .number("SELECT count(DISTINCT log) FROM covenant_mark WHERE tag NOT LIKE 'l%'")
             .await?,
         1
     );

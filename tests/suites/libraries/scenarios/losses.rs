@@ -166,8 +166,7 @@ pub(super) async fn a_free_key_is_no_proof_of_an_abort(stage: &mut Stage) -> Res
     // A new log has no record of the commit either, which must not pass for an abort.
     let coordinator = &mut shop.databases.coordinator;
     coordinator.kill()?;
-    std::fs::remove_dir_all(coordinator.data_dir())?;
-    coordinator.restart().await?;
+    coordinator.restart_with_new_log().await?;
     shop.databases.wait_joined().await?;
     connect(shop, first, LONG).await?;
     fail(forgotten).fails_with("UNKNOWN").await?.has("runs=2")?;

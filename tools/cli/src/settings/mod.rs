@@ -122,6 +122,7 @@ impl ConfigArgs {
         if has_etcd_login || (file.is_on() && has_postgres && file.url != url) {
             config.etcd = covenant_cluster::Settings::default();
             url.clone_into(&mut config.etcd.url);
+            config.etcd.insecure = file.insecure;
         }
         config.validate().map_err(refused)?;
         Ok(config.etcd)

@@ -95,7 +95,10 @@ impl Fate {
         // The row was written by the transaction itself, so it proves the commit.
         for one in &mut transactions {
             let has_row = rows_of(found).any(|(_, id)| *id == one.transaction_id);
-            if has_row && matches!(one.outcome(), Outcome::NotFound | Outcome::Expired) {
+            if has_row
+                && (matches!(one.outcome(), Outcome::NotFound | Outcome::Expired)
+                    || transaction::is_fence(one))
+            {
                 (one.outcome, one.state) = (Outcome::Committed.into(), TransactionState::Committed.into());
                 unrecorded = " The coordinator has no record of that transaction, which is normal if it wrote to only one \
                               database or its outcome has expired.";

@@ -162,9 +162,13 @@ pub fn tables(shown: &Object, wide: bool) -> Vec<Table> {
     tables
 }
 
+/// Whether the coordinator has nothing but a fence for this id.
+pub(crate) fn is_fence(one: &v1::Transaction) -> bool {
+    (one.reason.as_ref()).is_some_and(|reason| reason.code == "FENCED_BEFORE_EXECUTE")
+}
+
 /// Whether the beginning of the timeline was dropped. A fenced id never ran, so it has no beginning to lose.
 pub fn lacks_earlier_times(one: &v1::DescribeTransactionResponse) -> bool {
-    let is_fence = |one: &v1::Transaction| one.outcome() == v1::Outcome::Aborted && one.branches.is_empty();
     one.timeline_is_partial && !one.transaction.as_ref().is_some_and(is_fence)
 }
 

@@ -118,8 +118,7 @@ impl Run {
             Accident::RestoredDump | Accident::RestoredTables | Accident::Reload => {}
         }
         if accident.loses_the_log() {
-            std::fs::remove_dir_all(self.databases.coordinator.data_dir())?;
-            self.databases.coordinator.restart().await?;
+            self.databases.coordinator.restart_with_new_log().await?;
         }
         Ok(())
     }
