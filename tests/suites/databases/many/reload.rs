@@ -99,11 +99,8 @@ async fn add_and_remove(is_separate: bool) -> Result<()> {
     let bad = entry(&refused) + "databases.wrong.url = 'oracle://db'";
     reload(bad, &["nothing changed", "database wrong"]).await?;
     reload(entry(&refused) + "[databases", &["nothing changed", "line 2"]).await?;
-    reload(
-        "log_level = 'info'".into(),
-        &["nothing changed", "names no database"],
-    )
-    .await?;
+    let partial = "log_level = 'info'".into();
+    reload(partial, &["nothing changed", "names no database"]).await?;
 
     let mut transaction = Manual::begin(&client, LONG)?;
     transaction.prepare(&orders, "SELECT 1").await?;

@@ -50,6 +50,29 @@ async fn a_correct_first_start_logs_no_error() -> Result<()> {
     Ok(())
 }
 
+async fn an_empty_etcd_gets_no_log(directory: &TempDir) -> Result<()> {
+    let run = |line: &str| with_file(directory, line);
+    let etcd = Etcd::start(1, "").await?;
+    let on_etcd = format!("--data-dir replica --log {}", etcd.url());
+    finds(
+        run(&format!("config check {on_etcd}")),
+        "etcd",
+        "has worked with the log",
+    )
+    .await?;
+    let waiting = run(&format!("serve {on_etcd}")).spawn()?;
+    waiting.says(&["NO_LOG", "has worked with the log"]).await?;
+    ensure!(
+        !etcd
+            .ctl("get --prefix --keys-only /")
+            .exits(0)
+            .await?
+            .stdout
+            .contains("state:head")
+    );
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_log_is_created_only_if_every_database_says_that_it_knows_none() -> Result<()> {
     let (directory, shop) = configured().await?;
@@ -101,25 +124,7 @@ async fn a_log_is_created_only_if_every_database_says_that_it_knows_none() -> Re
         .await?
         .says(&["NO_STORE", "mount the volume"])?;
 
-    let etcd = Etcd::start(1, "").await?;
-    let on_etcd = format!("--data-dir replica --log {}", etcd.url());
-    finds(
-        run(&format!("config check {on_etcd}")),
-        "etcd",
-        "has worked with the log",
-    )
-    .await?;
-    let waiting = run(&format!("serve {on_etcd}")).spawn()?;
-    waiting.says(&["NO_LOG", "has worked with the log"]).await?;
-    ensure!(
-        !etcd
-            .ctl("get --prefix --keys-only /")
-            .exits(0)
-            .await?
-            .stdout
-            .contains("state:head")
-    );
-    drop(waiting);
+    an_empty_etcd_gets_no_log(&directory).await?;
     shop.knows_one_log().await?;
 
     // A restart does not need the databases.

@@ -157,7 +157,10 @@ async fn is_not_denied(shop: &Shop, answer: &Value) -> Result<()> {
         covenant_kit::parse::time_text(created.context("no time")?)
     );
     for line in [fence, format!("tx get {id}")] {
-        databases.exits(7, &line).await?.says(&["is fenced"])?;
+        databases
+            .exits(7, &line)
+            .await?
+            .says(&["it was fenced", "only its database can tell"])?;
     }
     let listed = databases.json(0, "tx list").await?;
     listed.row("transactions", &format!("transaction_id={id} outcome=UNKNOWN"))?;

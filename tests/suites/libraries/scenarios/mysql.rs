@@ -101,6 +101,11 @@ pub(super) async fn a_temporary_table_is_no_partial_effect(stage: &mut Stage) ->
         CREATE TRIGGER note AFTER INSERT ON audited FOR EACH ROW INSERT INTO audit VALUES (NEW.n); \
         CREATE PROCEDURE note_and_summarize() BEGIN INSERT INTO audit VALUES (1); CALL summarize(); END";
     stock.run(tables).await?;
+    // Otherwise a transaction that begins at once is listed as one that the trigger may have missed (A28).
+    covenant("database quiet --database")
+        .arg(stock.named_url())
+        .exits(0)
+        .await?;
     let child = with_temporary(Script::default(), "InnoDB").fail();
     for script in [
         temporary.clone(),

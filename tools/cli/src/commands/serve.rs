@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use covenant_coordinator::config::Retention;
@@ -120,24 +120,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     config.etcd.create |= process.init == Init::Always;
     let (changes, retention) = watch::channel(config.retention.clone());
     setup.retention = Some(retention);
-    // They must stop with the server, and the handler of the signal stays.
-    let reloading = std::sync::Arc::downgrade(&agents);
-    let applied = Mutex::new(settings.reloaded_keys());
-    on_hangup(move || {
-        if let Some(agents) = reloading.upgrade() {
-            let (read, mut applied) = (
-                args.config.load()?,
-                applied.lock().unwrap_or_else(PoisonError::into_inner),
-            );
-            let keys = read.reloaded_keys();
-            keys.check_complete(&applied)?;
-            let (retention, databases) = reload(read, &settings, &gate, &agents)?;
-            *applied = keys;
-            changes.send_replace(retention);
-            agents.reload(databases);
-        }
-        Ok(())
-    })?;
+    reload_on_hangup(args.config, settings, gate, &agents, changes)?;
     let data_dir = config.data_dir.clone();
     let server = async {
         let left = serve_with(config, listeners, setup, ready, stopped).await;
@@ -177,6 +160,32 @@ fn print_ready(
             tracing::error!(code = failure.code, "{}", failure.message);
         }
     });
+}
+
+fn reload_on_hangup(
+    source: ConfigArgs,
+    started: Settings,
+    gate: Gate,
+    agents: &Arc<Running>,
+    changes: watch::Sender<Retention>,
+) -> Result<(), Failure> {
+    // They must stop with the server, and the handler of the signal stays.
+    let agents = Arc::downgrade(agents);
+    let applied = Mutex::new(started.reloaded_keys());
+    on_hangup(move || {
+        let Some(agents) = agents.upgrade() else {
+            return Ok(());
+        };
+        let read = source.load()?;
+        let mut applied = applied.lock().unwrap_or_else(PoisonError::into_inner);
+        let keys = read.reloaded_keys();
+        keys.check_complete(&applied)?;
+        let (retention, databases) = reload(read, &started, &gate, &agents)?;
+        *applied = keys;
+        changes.send_replace(retention);
+        agents.reload(databases);
+        Ok(())
+    })
 }
 
 /// Applies the TLS settings, and returns what else can change. A failure changes nothing.
