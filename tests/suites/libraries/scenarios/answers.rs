@@ -165,7 +165,7 @@ async fn is_not_denied(shop: &Shop, answer: &Value) -> Result<()> {
     let listed = databases.json(0, "tx list").await?;
     listed.row("transactions", &format!("transaction_id={id} outcome=UNKNOWN"))?;
     databases
-        .json(3, &format!("tx show {id}"))
+        .json(0, &format!("tx show {id}"))
         .await?
         .has("transaction.outcome=UNKNOWN")
 }
