@@ -17,6 +17,7 @@ use covenant_tests::databases::{
 };
 use covenant_tests::faults::proxy::Proxy;
 use covenant_tests::prelude::*;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 
 const CALLERS: usize = 16;
@@ -73,6 +74,7 @@ struct Seen {
 struct Load {
     seen: Arc<Seen>,
     callers: JoinSet<()>,
+    _turn: SemaphorePermit<'static>,
 }
 
 impl Load {
@@ -107,6 +109,9 @@ impl Load {
     where
         F: Future<Output = bool> + Send,
     {
+        // More of them leave the agents on two cores too little time to answer within a hold.
+        static AT_ONCE: Semaphore = Semaphore::const_new(2);
+        let turn = AT_ONCE.acquire().await?;
         let (seen, mut callers, run) = (
             Arc::<Seen>::default(),
             JoinSet::new(),
@@ -127,7 +132,11 @@ impl Load {
                 }
             });
         }
-        let load = Self { seen, callers };
+        let load = Self {
+            seen,
+            callers,
+            _turn: turn,
+        };
         load.advances().await.map(|()| load)
     }
 
@@ -150,8 +159,10 @@ impl Load {
         self.advances().await?;
         self.seen.is_stopped.store(true, Ordering::SeqCst);
         while self.callers.join_next().await.transpose()?.is_some() {}
-        is_whole(site, &self.done()).await?;
-        Ok(self.seen.runs.load(Ordering::SeqCst) - self.done().len())
+        let (done, runs) = (self.done(), self.seen.runs.load(Ordering::SeqCst));
+        drop(self);
+        is_whole(site, &done).await?;
+        Ok(runs - done.len())
     }
 }
 
