@@ -17,8 +17,10 @@ async fn go_frameworks() -> Result<()> {
     passes(go_test(), "participant/go/frameworks").await
 }
 
-/// Leaves out the benchmark, and the repeats on Narayana and on Spring Boot 3. The long tier tests all modules.
-const JAVA_GATE: &str = "--projects !bench,!acceptance/on-narayana,!acceptance/existing/boot-3";
+/// Leaves out the benchmark, the repeats on Spring Boot 3, and the application that runs on Narayana and on Covenant under
+/// kills. The long tier tests all modules.
+const JAVA_GATE: &str =
+    "--projects !bench,!acceptance/existing/boot-3,!acceptance/shop,!acceptance/on-narayana,!acceptance/on-covenant";
 
 /// Maven prints only the failures, which megabytes of logs would hide. The logs are in each module's `target/surefire-reports`.
 #[tokio::test]

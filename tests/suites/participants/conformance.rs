@@ -9,7 +9,6 @@ use clap::ValueEnum;
 use covenant_tests::postgres::{Postgres, connect};
 use covenant_tests::prelude::*;
 use covenant_tests::wrong::{EXPIRY, Fault};
-use futures_util::{StreamExt, stream};
 
 /// How long one branch is held without a decision; longer only for the participant that lets go in time.
 const HOLD: Duration = Duration::from_millis(500);
@@ -22,12 +21,6 @@ const FORCED: [&str; 3] = ["P9", "P15", "P19"];
 
 /// The rules that begin with an operator at the participant.
 const BY_HAND: [&str; 4] = ["P14", "P18", "P19", "P20"];
-
-/// These let a branch go after some time, so a slow machine can make them break further rules.
-const TIMED: [Fault; 2] = [Fault::GivesUp, Fault::LetsGoInTime];
-
-/// How many wrong participants are looked at side by side.
-const AT_ONCE: usize = 4;
 
 async fn conformance(command: &str, hold: Duration, arguments: &[&str]) -> Result<Ran> {
     // What a participant that fails has printed is kept there, and goes with the test.
@@ -126,25 +119,6 @@ async fn a_participant_that_breaks_no_rule_passes() -> Result<()> {
     Ok(())
 }
 
-async fn failed_rules(fault: Fault) -> Result<Vec<String>> {
-    let ran = of_words(Some(fault), FITTING, &[]).await?.exits(1)?;
-    Ok(Vec::from_iter(with_verdict(&ran, "FAIL")?))
-}
-
-#[tokio::test]
-async fn whoever_breaks_a_rule_fails_at_that_rule_alone() -> Result<()> {
-    let runs = Fault::value_variants()
-        .iter()
-        .map(async |&fault| (fault, failed_rules(fault).await));
-    let mut runs = stream::iter(runs).buffer_unordered(AT_ONCE);
-    while let Some((fault, failed)) = runs.next().await {
-        let mut failed = failed?;
-        failed.retain(|rule| rule == fault.rule() || !TIMED.contains(&fault));
-        assert_eq!(failed, [fault.rule()], "{fault:?}");
-    }
-    Ok(())
-}
-
 #[tokio::test]
 async fn an_operation_that_can_be_had_once_does_not_fit() -> Result<()> {
     let ran = of_words(None, ["once", "refuse"], &[]).await?.exits(2)?;
@@ -169,7 +143,34 @@ async fn the_check_listens_off_loopback_only_with_insecure() -> Result<()> {
 
 #[cfg(feature = "long")]
 mod long {
+    use futures_util::{StreamExt, stream};
+
     use super::*;
+
+    /// These let a branch go after some time, so a slow machine can make them break further rules.
+    const TIMED: [Fault; 2] = [Fault::GivesUp, Fault::LetsGoInTime];
+
+    /// How many wrong participants are looked at side by side.
+    const AT_ONCE: usize = 4;
+
+    async fn failed_rules(fault: Fault) -> Result<Vec<String>> {
+        let ran = of_words(Some(fault), FITTING, &[]).await?.exits(1)?;
+        Ok(Vec::from_iter(with_verdict(&ran, "FAIL")?))
+    }
+
+    #[tokio::test]
+    async fn whoever_breaks_a_rule_fails_at_that_rule_alone() -> Result<()> {
+        let runs = Fault::value_variants()
+            .iter()
+            .map(async |&fault| (fault, failed_rules(fault).await));
+        let mut runs = stream::iter(runs).buffer_unordered(AT_ONCE);
+        while let Some((fault, failed)) = runs.next().await {
+            let mut failed = failed?;
+            failed.retain(|rule| rule == fault.rule() || !TIMED.contains(&fault));
+            assert_eq!(failed, [fault.rule()], "{fault:?}");
+        }
+        Ok(())
+    }
 
     #[tokio::test]
     async fn whoever_lets_go_after_some_time_fails_at_that_rule_alone() -> Result<()> {

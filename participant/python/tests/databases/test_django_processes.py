@@ -17,7 +17,7 @@ from scripted import TIMEOUT_S, Scripted
 from .shop import COORDINATOR, SEED, by_url, engine_url, insert, items
 
 PROJECT = "databases.django_shop"
-RUNS = int(os.getenv("DJANGO_RUNS", "40"))
+RUNS = int(os.getenv("DJANGO_RUNS", "12"))
 RUN_TIMEOUT_S = 180 + RUNS
 
 

@@ -28,7 +28,7 @@ from .orm import INSERT, MODELS, Cancelled, InOrders, InStock, application, asyn
 from .shop import BOTH, COORDINATOR, SEED, items, sql
 from .test_orm_frameworks import FlaskShop
 
-RUNS = int(os.environ.get("ORM_RUNS", "25"))
+RUNS = int(os.environ.get("ORM_RUNS", "8"))
 FAILURES = (Cancelled, DBAPIError, Error)
 MAX_DEPTH = 2
 

@@ -167,7 +167,15 @@ fn main() -> Result<()> {
         eprintln!("{}", tooth.name);
         let found = if let Some([file, test]) = &tooth.test {
             let says = |tooth, verdict| -> Result<bool> {
-                let arguments = ["test", "--quiet", "--workspace", "--test", file, test];
+                let arguments = [
+                    "test",
+                    "--quiet",
+                    "--workspace",
+                    "--features=long",
+                    "--test",
+                    file,
+                    test,
+                ];
                 let output = run(env!("CARGO"), tooth).args(arguments).output()?;
                 let said = String::from_utf8([output.stdout, output.stderr].concat())?;
                 let is_expected = said.contains(verdict);

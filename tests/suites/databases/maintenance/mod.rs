@@ -109,9 +109,9 @@ impl Load {
     where
         F: Future<Output = bool> + Send,
     {
-        // More of them leave the agents on two cores too little time to answer within a hold. A fast one runs alone.
+        // More of them leave the agents on two cores too little time to answer within a hold.
         static AT_ONCE: Semaphore = Semaphore::const_new(2);
-        let turn = AT_ONCE.acquire_many(if pace < PACE { 2 } else { 1 }).await?;
+        let turn = AT_ONCE.acquire().await?;
         let (seen, mut callers, run) = (
             Arc::<Seen>::default(),
             JoinSet::new(),

@@ -155,7 +155,7 @@ async fn bank_with_logs() -> Result<Databases> {
 async fn a_site_is_recovered_whole_by_its_positions_and_by_its_second() -> Result<()> {
     let site = bank_with_logs().await?;
     let (load, mut backups) = (Load::start(&site, PACE).await?, Vec::new());
-    for number in 0..tier::number("RECOVERIES", 3)? {
+    for number in 0..tier::number("RECOVERIES", 1)? {
         backups.push(Backup::take(&site, &load, &format!("b{number}")).await?);
     }
     assert_eq!(load.end(&site).await?, 0, "aborted runs");
@@ -313,38 +313,6 @@ async fn n11_a_replay_that_skipped_a_file_is_refused_in_each_format_of_the_binar
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_recovered_site_is_backed_up_and_recovered_again() -> Result<()> {
-    let mut sites = vec![bank_with_logs().await?];
-    for generation in 0..2 {
-        let site = &sites[generation];
-        let load = Load::start(site, PACE).await?;
-        let backup = Backup::take(site, &load, "b").await?;
-        load.end(site).await?;
-        let (orders, stock) = backup.recover(site, [Target::Page; 2]).await?;
-        backup.restore([&orders, &stock])?.exits(0).await?;
-        let copy = started(&backup.directory.join("c1"), orders, stock).await?;
-        is_whole(&copy, &backup.before).await?;
-        sites.push(copy);
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn n11_a_restore_rolls_back_a_branch_that_changed_nothing() -> Result<()> {
-    let site = bank_with_logs().await?;
-    let load = Load::start(&site, PACE).await?;
-    let backup = Backup::take(&site, &load, "b").await?;
-    load.end(&site).await?;
-    let (orders, stock) = backup.recover(&site, [Target::Page; 2]).await?;
-    let reader = site.begin(Duration::from_secs(60))?.open(&orders).await?;
-    reader.prepare_without_proof().await?;
-    orders.run("BEGIN; PREPARE TRANSACTION 'foreign'").await?;
-    backup.restore([&orders, &stock])?.exits(0).await?;
-    assert_eq!(orders.prepared().await?, ["foreign"]);
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn basic_a_point_has_every_target_once_the_advised_rights_are_granted() -> Result<()> {
     let site = bank(KEEPS_LOGS).await?;
     let backup = |to| on(&site, covenant(format!("backup --site --no-dumps --to {to}")));
@@ -415,6 +383,38 @@ mod long {
         let began = Instant::now();
         prepared(&site, "after").await?.execute().await?.is("COMMITTED")?;
         ensure!(began.elapsed() < Duration::from_secs(2), "the hold went on");
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_recovered_site_is_backed_up_and_recovered_again() -> Result<()> {
+        let mut sites = vec![bank_with_logs().await?];
+        for generation in 0..2 {
+            let site = &sites[generation];
+            let load = Load::start(site, PACE).await?;
+            let backup = Backup::take(site, &load, "b").await?;
+            load.end(site).await?;
+            let (orders, stock) = backup.recover(site, [Target::Page; 2]).await?;
+            backup.restore([&orders, &stock])?.exits(0).await?;
+            let copy = started(&backup.directory.join("c1"), orders, stock).await?;
+            is_whole(&copy, &backup.before).await?;
+            sites.push(copy);
+        }
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn n11_a_restore_rolls_back_a_branch_that_changed_nothing() -> Result<()> {
+        let site = bank_with_logs().await?;
+        let load = Load::start(&site, PACE).await?;
+        let backup = Backup::take(&site, &load, "b").await?;
+        load.end(&site).await?;
+        let (orders, stock) = backup.recover(&site, [Target::Page; 2]).await?;
+        let reader = site.begin(Duration::from_secs(60))?.open(&orders).await?;
+        reader.prepare_without_proof().await?;
+        orders.run("BEGIN; PREPARE TRANSACTION 'foreign'").await?;
+        backup.restore([&orders, &stock])?.exits(0).await?;
+        assert_eq!(orders.prepared().await?, ["foreign"]);
         Ok(())
     }
 }

@@ -21,48 +21,34 @@ async fn release(site: &Databases, mut process: Process) -> Result<Ran> {
     process.finished(WAIT_LIMIT).await
 }
 
-/// Callers that prepare one database after the other, as services do, with much time between the two.
-async fn in_turn(site: &Databases) -> Result<Load> {
-    let (client, both) = (site.client().clone(), [site.orders.clone(), site.stock.clone()]);
-    Load::of(Duration::ZERO, move |name, account, seen| {
-        let (client, both) = (client.clone(), both.clone());
-        seen.runs.fetch_add(1, Ordering::SeqCst);
-        let transfer = async move {
-            let mut transaction = Manual::begin(&client, Duration::from_secs(60))?;
-            for (database, sql) in both.iter().zip(statements(&name, account)).rev() {
-                transaction.prepare(database, &sql.join("; ")).await?;
-            }
-            transaction.execute().await?.is("COMMITTED")
-        };
-        async { transfer.await.is_ok() }
+async fn bank_with_binlog() -> Result<Databases> {
+    bank(Setup {
+        mysql: BINLOG,
+        ..Setup::default()
     })
     .await
 }
 
+/// Looks at both databases during three quiet points, and ends the load.
+async fn nothing_is_half_done(site: &Databases, load: Load) -> Result<()> {
+    for _ in 0..3 {
+        load.advances().await?;
+        let process = held(site, "--wait 60s --limit 60s").await?;
+        let first = content(&site.orders).await?.0;
+        for database in [&site.stock, &site.orders, &site.stock] {
+            assert_eq!(database.prepared().await?, [""; 0]);
+            assert_eq!(content(database).await?.0, first);
+        }
+        release(site, process).await?.exits(0)?;
+    }
+    assert_eq!(load.end(site).await?, 0, "aborted runs");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn basic_u3_nothing_is_prepared_or_half_done_in_it_and_no_caller_aborts() -> Result<()> {
-    let site = bank(Setup {
-        mysql: BINLOG,
-        ..Setup::default()
-    })
-    .await?;
-    for is_in_turn in [false, true] {
-        let load = match is_in_turn {
-            false => Load::start(&site, PACE / 10).await?,
-            true => in_turn(&site).await?,
-        };
-        for _ in 0..3 {
-            load.advances().await?;
-            let process = held(&site, "--wait 60s --limit 60s").await?;
-            let first = content(&site.orders).await?.0;
-            for database in [&site.stock, &site.orders, &site.stock] {
-                assert_eq!(database.prepared().await?, [""; 0]);
-                assert_eq!(content(database).await?.0, first);
-            }
-            release(&site, process).await?.exits(0)?;
-        }
-        assert_eq!(load.end(&site).await?, 0, "aborted runs");
-    }
+    let site = bank_with_binlog().await?;
+    nothing_is_half_done(&site, Load::start(&site, PACE).await?).await?;
     let now = "SELECT pg_current_wal_insert_lsn()";
     let before: String = site.orders.value(now).await?;
     let shown = quiet(&site, "stock orders stock").json(0).await?;
@@ -259,11 +245,7 @@ mod long {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_quiet_point_delays_none_of_16_callers_by_half_a_second() -> Result<()> {
-        let site = bank(Setup {
-            mysql: BINLOG,
-            ..Setup::default()
-        })
-        .await?;
+        let site = bank_with_binlog().await?;
         let load = Load::start(&site, Duration::ZERO).await?;
         load.advances().await?;
         let warm = load.done().len();
@@ -281,5 +263,31 @@ mod long {
         assert_eq!(load.end(&site).await?, 0, "aborted runs");
         ensure!(longest < Duration::from_millis(500), "{longest:?}");
         Ok(())
+    }
+
+    /// Callers that prepare one database after the other, as services do, with much time between the two.
+    async fn in_turn(site: &Databases) -> Result<Load> {
+        let (client, both) = (site.client().clone(), [site.orders.clone(), site.stock.clone()]);
+        Load::of(Duration::ZERO, move |name, account, seen| {
+            let (client, both) = (client.clone(), both.clone());
+            seen.runs.fetch_add(1, Ordering::SeqCst);
+            let transfer = async move {
+                let mut transaction = Manual::begin(&client, Duration::from_secs(60))?;
+                for (database, sql) in both.iter().zip(statements(&name, account)).rev() {
+                    transaction.prepare(database, &sql.join("; ")).await?;
+                }
+                transaction.execute().await?.is("COMMITTED")
+            };
+            async { transfer.await.is_ok() }
+        })
+        .await
+    }
+
+    /// Each try of a quiet point has half a second, so with these loads it needs a machine that is otherwise idle.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn basic_u3_it_begins_under_callers_that_hardly_pause_or_prepare_in_turn() -> Result<()> {
+        let site = bank_with_binlog().await?;
+        nothing_is_half_done(&site, Load::start(&site, PACE / 10).await?).await?;
+        nothing_is_half_done(&site, in_turn(&site).await?).await
     }
 }

@@ -1,7 +1,5 @@
 //! Changes a table, builds a replica and refreshes staging.
 
-use covenant_tests::databases::{Dump, SchemaCopy};
-
 use super::*;
 
 /// Runs a block while a transfer is prepared, and commits that once the block's quiet point waits for it.
@@ -90,78 +88,86 @@ async fn a28_a_table_is_changed_without_a_loss_and_a_row_that_is_lost_without_th
     is_whole(&site, &[]).await.map(drop)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_replica_from_a_dump_follows_its_primary() -> Result<()> {
-    let site = bank(Setup {
-        mysql: BINLOG,
-        ..Setup::default()
-    })
-    .await?;
-    let replica = Database::mysql(STOCK, &["server-id=2", "relay-log=relay"]).await?;
-    option_file(&replica, &site.directory().join("replica.cnf"))?;
-    (site
-        .stock
-        .admin("CREATE USER follower; GRANT REPLICATION SLAVE ON *.* TO follower"))
-    .await?;
-    let port = site.stock.address.port();
-    let point =
-        format!("CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {port}, MASTER_USER = 'follower'");
-    replica.admin(&point).await?;
-    let load = Load::start(&site, PACE / 10).await?;
-    follow_past(&site, "--master-data", prepared(&site, "x").await?).await?;
-    load.end(&site).await?;
-    let expected = content(&site.stock).await?;
-    let is_equal = async || {
-        let state = replica.rows("SHOW SLAVE STATUS").await?;
-        ensure!(content(&replica).await? == expected, "{state:?}");
-        Ok(())
-    };
-    wait_until("the replica", 6 * WAIT_LIMIT, is_equal).await
-}
+#[cfg(feature = "long")]
+mod long {
+    use covenant_tests::databases::{Dump, SchemaCopy};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn staging_is_whole_after_a_site_backup_and_green_after_dumps_are_settled() -> Result<()> {
-    let site = bank(Setup::default()).await?;
-    let (load, (orders, stock)) = (Load::start(&site, PACE).await?, Setup::default().servers().await?);
-    let before = load.done();
-    let refresh = follow(&site, "$STAGING")?.env("STAGING", urls([&orders, &stock]));
-    refresh.exits(0).await?;
-    load.end(&site).await?;
-    let staging = started(&site.directory().join("staging"), orders, stock).await?;
-    is_whole(&staging, &before).await?;
+    use super::*;
 
-    // Another site on the servers of production gets its tables, with those of the agents.
-    let (dump, copy) = (
-        Dump::of(&site.orders).await?,
-        SchemaCopy::of(&site.stock, "copied").await?,
-    );
-    let Databases {
-        orders,
-        stock,
-        coordinator,
-        ..
-    } = site;
-    drop(coordinator);
-    Dump::recreate(&orders).await?;
-    stock.admin("DROP DATABASE stock; CREATE DATABASE stock").await?;
-    let other = Setup::default().start_on(orders, stock).await?;
-    let mut trial = other.begin(Duration::from_secs(60))?;
-    for database in other.both() {
-        (database.run("CREATE TABLE account (id int); CREATE TABLE moves (name text)")).await?;
-        trial
-            .prepare(database, "INSERT INTO moves VALUES ('trial')")
-            .await?;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_replica_from_a_dump_follows_its_primary() -> Result<()> {
+        let site = bank(Setup {
+            mysql: BINLOG,
+            ..Setup::default()
+        })
+        .await?;
+        let replica = Database::mysql(STOCK, &["server-id=2", "relay-log=relay"]).await?;
+        option_file(&replica, &site.directory().join("replica.cnf"))?;
+        (site
+            .stock
+            .admin("CREATE USER follower; GRANT REPLICATION SLAVE ON *.* TO follower"))
+        .await?;
+        let port = site.stock.address.port();
+        let point = format!(
+            "CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {port}, MASTER_USER = 'follower'"
+        );
+        replica.admin(&point).await?;
+        let load = Load::start(&site, PACE / 10).await?;
+        follow_past(&site, "--master-data", prepared(&site, "x").await?).await?;
+        load.end(&site).await?;
+        let expected = content(&site.stock).await?;
+        let is_equal = async || {
+            let state = replica.rows("SHOW SLAVE STATUS").await?;
+            ensure!(content(&replica).await? == expected, "{state:?}");
+            Ok(())
+        };
+        wait_until("the replica", 6 * WAIT_LIMIT, is_equal).await
     }
-    trial.execute().await?.is("COMMITTED")?;
-    dump.restore(&other.orders).await?;
-    copy.load(&other.stock, &copy.tables).await?;
-    let has_alarms = async || {
-        let status = other.json(1, "status").await?;
-        status.row("needs", "code=LINEAGE_CHANGED participant=orders")?;
-        status.row("needs", "code=LINEAGE_CHANGED participant=stock")?;
-        status.has("joined=2")
-    };
-    wait_until("the alarms", 3 * WAIT_LIMIT, has_alarms).await?;
-    (other.exits(0, "reconcile settle --all --reversed --reason refreshed --yes")).await?;
-    is_whole(&other, &before).await.map(drop)
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn staging_is_whole_after_a_site_backup_and_green_after_dumps_are_settled() -> Result<()> {
+        let site = bank(Setup::default()).await?;
+        let (load, (orders, stock)) = (Load::start(&site, PACE).await?, Setup::default().servers().await?);
+        let before = load.done();
+        let refresh = follow(&site, "$STAGING")?.env("STAGING", urls([&orders, &stock]));
+        refresh.exits(0).await?;
+        load.end(&site).await?;
+        let staging = started(&site.directory().join("staging"), orders, stock).await?;
+        is_whole(&staging, &before).await?;
+
+        // Another site on the servers of production gets its tables, with those of the agents.
+        let (dump, copy) = (
+            Dump::of(&site.orders).await?,
+            SchemaCopy::of(&site.stock, "copied").await?,
+        );
+        let Databases {
+            orders,
+            stock,
+            coordinator,
+            ..
+        } = site;
+        drop(coordinator);
+        Dump::recreate(&orders).await?;
+        stock.admin("DROP DATABASE stock; CREATE DATABASE stock").await?;
+        let other = Setup::default().start_on(orders, stock).await?;
+        let mut trial = other.begin(Duration::from_secs(60))?;
+        for database in other.both() {
+            (database.run("CREATE TABLE account (id int); CREATE TABLE moves (name text)")).await?;
+            trial
+                .prepare(database, "INSERT INTO moves VALUES ('trial')")
+                .await?;
+        }
+        trial.execute().await?.is("COMMITTED")?;
+        dump.restore(&other.orders).await?;
+        copy.load(&other.stock, &copy.tables).await?;
+        let has_alarms = async || {
+            let status = other.json(1, "status").await?;
+            status.row("needs", "code=LINEAGE_CHANGED participant=orders")?;
+            status.row("needs", "code=LINEAGE_CHANGED participant=stock")?;
+            status.has("joined=2")
+        };
+        wait_until("the alarms", 3 * WAIT_LIMIT, has_alarms).await?;
+        (other.exits(0, "reconcile settle --all --reversed --reason refreshed --yes")).await?;
+        is_whole(&other, &before).await.map(drop)
+    }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use covenant_client::Client;
 use covenant_sql::{Covenant, MAX_TIMEOUT};
-use covenant_tests::databases::{Database, ORDERS, STOCK};
+use covenant_tests::databases::{Database, STOCK};
 use covenant_tests::prelude::*;
 
 use super::fails;
@@ -25,43 +25,6 @@ async fn shards(server: &Database, count: usize, directory: &Path) -> Result<(Ve
     let joined = format!("joined={count}");
     eventually(async || coordinator.covenant("status").json(0).await?.has(&joined)).await?;
     Ok((names, client, coordinator))
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn only_the_databases_that_it_writes_to_count_and_one_too_many_is_refused_at_once() -> Result<()> {
-    let server =
-        Database::postgres(ORDERS, &["max_connections=400", "max_prepared_transactions=100"]).await?;
-    server.run("CREATE TABLE item (n int)").await?;
-    let directory = scratch()?;
-    let (names, client, _coordinator) = shards(&server, 60, directory.path()).await?;
-    let mut builder = Covenant::builder(client);
-    for name in &names {
-        builder = builder.postgres(name, server.postgres_pool()?);
-    }
-    let covenant = builder.timeout(MAX_TIMEOUT).commit_timeout(MAX_TIMEOUT).build()?;
-    let (read, write) = ("SELECT 1", "INSERT INTO item VALUES (1)");
-
-    let tx = covenant.begin();
-    for (at, name) in names.iter().enumerate() {
-        let sql = if at < names.len() - MOST { read } else { write };
-        tx.postgres(name).await?.execute(sql, &[]).await?;
-    }
-    tx.commit().await?;
-
-    let tx = covenant.begin();
-    for name in names[..MOST].iter().chain(&names[..1]) {
-        tx.postgres(name).await?.execute(write, &[]).await?;
-    }
-    let last = tx.postgres(&names[MOST]).await?;
-    last.execute(read, &[]).await?;
-    fails(
-        last.execute(write, &[]).await,
-        &["Misuse", "more than 46 databases"],
-    )?;
-    fails(tx.commit().await, &["Misuse", "more than 46 databases"])?;
-    server.nothing_prepared().await?;
-    assert_eq!(server.number("SELECT count(*) FROM item").await?, MOST as i64);
-    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,4 +57,48 @@ async fn in_mysql_reads_do_not_count_before_a_commit() -> Result<()> {
     }
     let written = tx.mysql(&names[MOST]).await?.query_drop(write).await;
     fails(written, &["Misuse", "more than 46 databases"])
+}
+
+#[cfg(feature = "long")]
+mod long {
+    use covenant_tests::databases::ORDERS;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_the_databases_that_it_writes_to_count_and_one_too_many_is_refused_at_once() -> Result<()> {
+        let server =
+            Database::postgres(ORDERS, &["max_connections=400", "max_prepared_transactions=100"]).await?;
+        server.run("CREATE TABLE item (n int)").await?;
+        let directory = scratch()?;
+        let (names, client, _coordinator) = shards(&server, 60, directory.path()).await?;
+        let mut builder = Covenant::builder(client);
+        for name in &names {
+            builder = builder.postgres(name, server.postgres_pool()?);
+        }
+        let covenant = builder.timeout(MAX_TIMEOUT).commit_timeout(MAX_TIMEOUT).build()?;
+        let (read, write) = ("SELECT 1", "INSERT INTO item VALUES (1)");
+
+        let tx = covenant.begin();
+        for (at, name) in names.iter().enumerate() {
+            let sql = if at < names.len() - MOST { read } else { write };
+            tx.postgres(name).await?.execute(sql, &[]).await?;
+        }
+        tx.commit().await?;
+
+        let tx = covenant.begin();
+        for name in names[..MOST].iter().chain(&names[..1]) {
+            tx.postgres(name).await?.execute(write, &[]).await?;
+        }
+        let last = tx.postgres(&names[MOST]).await?;
+        last.execute(read, &[]).await?;
+        fails(
+            last.execute(write, &[]).await,
+            &["Misuse", "more than 46 databases"],
+        )?;
+        fails(tx.commit().await, &["Misuse", "more than 46 databases"])?;
+        server.nothing_prepared().await?;
+        assert_eq!(server.number("SELECT count(*) FROM item").await?, MOST as i64);
+        Ok(())
+    }
 }

@@ -1,7 +1,8 @@
-//! Runs the admin commands for transactions, sagas and consumers. The others are run in `situations`.
+//! Runs the admin commands for transactions, sagas, consumers and planned work. The others are run in `long`.
 
 use covenant_tests::relay::{Webhook, event, has_letters, publish};
 use covenant_tests::rogue::{Rogue, with_rogue};
+use serde_json::json;
 
 use super::looks::inspect;
 use super::*;
@@ -127,4 +128,24 @@ async fn sagas(browser: &Browser, cluster: &Cluster) -> Result<()> {
     browser.open("/order?do=saga-cancel&id=A").await?;
     browser.sees(&["nothing to cancel"]).await?;
     finds(browser, "Sagas > B", &["settled part of it manually"]).await
+}
+
+#[tokio::test]
+async fn planned_work_needs_no_script() -> Result<()> {
+    let (cluster, browser) = &tokio::try_join!(Cluster::start(), Browser::start())?;
+    browser
+        .devtools("Emulation.setScriptExecutionDisabled", json!({"value": true}))
+        .await?;
+    let _page = visit(browser, cluster).await?;
+    for way in ["Overview > Drain", "Participants > ledger-b > Drain"] {
+        run_command(browser, way, "", DONE).await?;
+        cluster.json(1, "status").await?.has("needs.0.code=DRAINED")?;
+        run_command(browser, "Overview > Undrain", "", DONE).await?;
+    }
+    cluster.commits(&Transfer::new("T", 5).completed()).await?;
+    finds(browser, "Audit", &["Undrain", "drill"]).await?;
+    finds(browser, "Transactions > Search > T", &["COMMITTED: ", "Timeline"]).await?;
+    browser
+        .holds("![...document.querySelectorAll('.copy, #live')].some(one => one.offsetWidth)")
+        .await
 }

@@ -37,7 +37,10 @@ const PAGES: &str = "\
 /states | UNKNOWN
 /participant?name=nobody | Not found";
 
-/// Checks the open page on each screen. With `SCREENSHOTS=DIR`, it also saves pictures of it there.
+/// The width, zoom and colours of each screen. The tests go on with the first.
+const SCREENS: [(u32, u32, &str); 3] = [(1280, 1, "light"), (1280, 2, "dark"), (360, 1, "dark")];
+
+/// Checks the open page on as many screens as the variable `SCREENS` says. With `SCREENSHOTS=DIR`, it also saves pictures.
 pub(super) async fn inspect(browser: &Browser) -> Result<()> {
     static AXE: OnceCell<Ran> = OnceCell::const_new();
     let unpack = || program("tests/install-packages axe").dir(repository()).exits(0);
@@ -50,7 +53,8 @@ pub(super) async fn inspect(browser: &Browser) -> Result<()> {
         .then(all => all.violations.map(one => [one.id, one.nodes[0].html, one.nodes[0].failureSummary]))";
     let overflowing = "[...document.querySelectorAll(innerWidth < 1280 ? 'html, nav, .table, pre' : 'html')]
         .filter(one => one.scrollWidth > one.clientWidth).map(one => one.innerText.slice(0, 80))";
-    for (width, zoom, scheme) in [(360, 1, "dark"), (1280, 2, "dark"), (1280, 1, "light")] {
+    let count = tier::number("SCREENS", 1)?.try_into()?;
+    for (width, zoom, scheme) in SCREENS.into_iter().take(count).rev() {
         browser.screen(width, zoom, scheme).await?;
         if let Ok(directory) = std::env::var("SCREENSHOTS") {
             let file = format!("{directory}/{}-{}.png", width / zoom, title.text("")?);

@@ -1,8 +1,9 @@
 //! The page in a real Chromium. A test runs several cases in one browser, because starting one is slow.
 
 mod admin;
+#[cfg(feature = "long")]
+mod long;
 mod looks;
-mod situations;
 mod waits;
 
 use covenant_tests::browser::Browser;

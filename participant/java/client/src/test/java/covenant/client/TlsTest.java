@@ -65,7 +65,7 @@ class TlsTest {
   }
 
   private static void assertCommits(CovenantClient.Builder builder) {
-    try (var client = builder.build()) {
+    try (var client = builder.timeout(Servers.TIMEOUT).build()) {
       assertInstanceOf(Outcome.Committed.class, pay(client));
     }
   }

@@ -1,4 +1,4 @@
-//! Solves nine situations of the runbook by clicking. Refused access is in `looks`.
+//! Solves situations of the runbook by clicking. Refused access is in `looks`, and planned work in `admin`.
 //!
 //! Outside the page, these only start processes and do what needs the machine's files: restoring a backup, making room.
 
@@ -181,26 +181,6 @@ async fn held_money_is_freed_without_a_coordinator_and_a_wrong_decision_is_corre
     run_command(browser, "Heuristics > Forget", "", DONE).await?;
     books_show(browser, &cluster, 100_000, AGREE).await?;
     finds(browser, "Overview", &["Healthy"]).await
-}
-
-#[tokio::test]
-async fn planned_work_needs_no_script() -> Result<()> {
-    let (cluster, browser) = &tokio::try_join!(Cluster::start(), Browser::start())?;
-    browser
-        .devtools("Emulation.setScriptExecutionDisabled", json!({"value": true}))
-        .await?;
-    let _page = visit(browser, cluster).await?;
-    for way in ["Overview > Drain", "Participants > ledger-b > Drain"] {
-        run_command(browser, way, "", DONE).await?;
-        cluster.json(1, "status").await?.has("needs.0.code=DRAINED")?;
-        run_command(browser, "Overview > Undrain", "", DONE).await?;
-    }
-    cluster.commits(&Transfer::new("T", 5).completed()).await?;
-    finds(browser, "Audit", &["Undrain", "drill"]).await?;
-    finds(browser, "Transactions > Search > T", &["COMMITTED: ", "Timeline"]).await?;
-    browser
-        .holds("![...document.querySelectorAll('.copy, #live')].some(one => one.offsetWidth)")
-        .await
 }
 
 #[tokio::test]
