@@ -19,8 +19,8 @@ async fn go_frameworks() -> Result<()> {
 
 /// Leaves out the benchmark, the repeats on Spring Boot 3, and the application that runs on Narayana and on Covenant under
 /// kills. The long tier tests all modules.
-const JAVA_GATE: &str =
-    "--projects !bench,!acceptance/existing/boot-3,!acceptance/shop,!acceptance/on-narayana,!acceptance/on-covenant";
+const JAVA_GATE: &str = "--projects !bench,!acceptance/existing/boot-3,\
+    !acceptance/shop,!acceptance/on-narayana,!acceptance/on-covenant";
 
 /// Maven prints only the failures, which megabytes of logs would hide. The logs are in each module's `target/surefire-reports`.
 #[tokio::test]

@@ -32,8 +32,8 @@ use crate::service::{Language, Service};
 use crate::shop::Shop;
 use crate::{contract, rust_service};
 
-/// The longest time for one scenario.
-const SCENARIO_TIMEOUT: Duration = Duration::from_secs(180);
+/// Ends a scenario that hangs. Some start several JVMs, which takes a busy machine three minutes.
+const SCENARIO_TIMEOUT: Duration = Duration::from_secs(360);
 
 #[tokio::test]
 async fn go() -> Result<()> {

@@ -78,7 +78,7 @@ class XaTest {
   private static ConfigurableApplicationContext start(List<String> properties, Class<?>... more) {
     return new SpringApplicationBuilder(Application.class)
         .sources(more)
-        .properties("covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"))
+        .properties("covenant.endpoint=" + Servers.endpoint())
         .properties(
             "covenant.broker=embedded",
             "covenant.xa=legacy",

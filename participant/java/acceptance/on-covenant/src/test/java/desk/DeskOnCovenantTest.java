@@ -42,7 +42,7 @@ class DeskOnCovenantTest extends DeskTests {
 
   @DynamicPropertySource
   static void coordinator(DynamicPropertyRegistry properties) throws IOException {
-    String endpoint = Servers.variable("COVENANT_ENDPOINT");
+    String endpoint = Servers.endpoint();
     toCoordinator = new Tap(endpoint);
     // A measurement must not pay for the proxy.
     boolean isMeasured = System.getenv("MESSAGES") != null;

@@ -33,10 +33,10 @@ import org.junit.jupiter.params.provider.EnumSource;
 class LostAnswersTest extends WithItems {
   private static final String EXECUTE = Global.LIST_PREFIX;
 
-  private final Tap tap = new Tap(Servers.variable("COVENANT_ENDPOINT"));
+  private final Tap tap = new Tap(Servers.endpoint());
   private final CovenantClient client =
       CovenantClient.builder()
-          .endpoint(tap.redirect(Servers.variable("COVENANT_ENDPOINT")))
+          .endpoint(tap.redirect(Servers.endpoint()))
           .timeout(Duration.ofSeconds(3))
           .build();
 
@@ -101,7 +101,7 @@ class LostAnswersTest extends WithItems {
 
   @Test
   void aBranchThatWasFinishedByHandIsNeverASuccessOrARollback() throws Exception {
-    String endpoint = tap.redirect(Servers.variable("COVENANT_ENDPOINT"));
+    String endpoint = tap.redirect(Servers.endpoint());
     try (CovenantClient slow = CovenantClient.builder().endpoint(endpoint).build();
         Shop shop = shop(slow)) {
       tap.hold(EXECUTE);
@@ -170,9 +170,7 @@ class LostAnswersTest extends WithItems {
   @Test
   void aPreparedBranchDoesNotHoldUpTheNextUserOfItsConnection() throws Exception {
     try (CovenantClient slow =
-            CovenantClient.builder()
-                .endpoint(tap.redirect(Servers.variable("COVENANT_ENDPOINT")))
-                .build();
+            CovenantClient.builder().endpoint(tap.redirect(Servers.endpoint())).build();
         Shop shop = shop(slow)) {
       tap.hold(EXECUTE);
       Block<Integer, Exception> both =

@@ -116,7 +116,7 @@ class NestedTest extends WithItems {
 
   @Test
   void aParentGoesOnOnlyAfterTheReleaseOfItsAbortedChildsReceipts() throws Exception {
-    String endpoint = Servers.variable("COVENANT_ENDPOINT");
+    String endpoint = Servers.endpoint();
     try (Tap tap = new Tap(endpoint);
         CovenantClient client = CovenantClient.builder().endpoint(tap.redirect(endpoint)).build();
         Shop own = new Shop(client, Shop.ORDERS, Shop.STOCK, "orders", 1)) {

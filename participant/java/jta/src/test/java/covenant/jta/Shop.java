@@ -25,11 +25,11 @@ import org.junit.jupiter.api.function.Executable;
 /** An application with a table {@code jta_item} in both databases. */
 final class Shop implements AutoCloseable {
   static final CovenantClient CLIENT =
-      CovenantClient.builder().endpoint(Servers.variable("COVENANT_ENDPOINT")).build();
+      CovenantClient.builder().endpoint(Servers.endpoint()).build();
 
   /** It reaches no coordinator. */
   static final CovenantClient CLOSED =
-      CovenantClient.builder().endpoint(Servers.variable("COVENANT_ENDPOINT")).build();
+      CovenantClient.builder().endpoint(Servers.endpoint()).build();
 
   static {
     CLOSED.close();

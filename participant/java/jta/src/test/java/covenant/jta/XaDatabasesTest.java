@@ -40,7 +40,7 @@ import org.postgresql.xa.PGXADataSource;
  * Databases without an agent: H2 as a server in its own process, and other drivers' XADataSources.
  */
 class XaDatabasesTest extends WithItems {
-  private static final String ENDPOINT = Servers.variable("COVENANT_ENDPOINT");
+  private static final String ENDPOINT = Servers.endpoint();
 
   @TempDir static Path directory;
   private static final int PORT = Servers.freePort();

@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assertions.fail;
 
+import covenant.client.CovenantClient;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.net.InetAddress;
@@ -37,6 +38,7 @@ public final class Servers {
   private static final Duration TIMEOUT = Duration.ofSeconds(40);
   private static final Duration POLL = Duration.ofMillis(10);
   private static final Map<String, Connection> CONNECTIONS = new HashMap<>();
+  private static boolean hasAnswered;
 
   private Servers() {}
 
@@ -46,6 +48,21 @@ public final class Servers {
       fail(name + " is not set; start the servers as participant/java/README.md says");
     }
     return value;
+  }
+
+  /**
+   * The coordinator's URL, once it has answered. A JVM's first call loads gRPC, which on a busy
+   * machine takes longer than a transaction waits.
+   */
+  public static synchronized String endpoint() {
+    String url = variable("COVENANT_ENDPOINT");
+    if (!hasAnswered) {
+      try (var client = CovenantClient.builder().endpoint(url).build()) {
+        client.getDatabase("orders", TIMEOUT);
+      }
+      hasAnswered = true;
+    }
+    return url;
   }
 
   /** The JDBC URL for a variable with an agent's URL. */

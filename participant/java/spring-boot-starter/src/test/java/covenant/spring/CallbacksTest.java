@@ -67,7 +67,7 @@ class CallbacksTest {
         .withUserConfiguration(Listeners.class)
         .withPropertyValues(
             "covenant.mode=" + mode,
-            "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
+            "covenant.endpoint=" + Servers.endpoint(),
             "covenant.databases.orders.url=" + Servers.jdbcUrl("ORDERS_URL"));
   }
 

@@ -100,7 +100,7 @@ class HibernateTenantsTest {
         .withConfiguration(AutoConfigurations.of(CovenantAutoConfiguration.class))
         .withUserConfiguration(Application.class)
         .withPropertyValues(
-            "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
+            "covenant.endpoint=" + Servers.endpoint(),
             "covenant.mode=" + mode,
             "covenant.primary=orders")
         .run(context -> {

@@ -27,7 +27,7 @@ import org.springframework.transaction.support.TransactionTemplate;
 /** Spring's transactions around and inside one that Spring did not begin. */
 class InsideRunTest {
   private final CovenantClient client =
-      CovenantClient.builder().endpoint(Servers.variable("COVENANT_ENDPOINT")).build();
+      CovenantClient.builder().endpoint(Servers.endpoint()).build();
   private final Covenant covenant = Covenant.builder(client).build();
   private final HikariDataSource pool = new HikariDataSource();
   private final JdbcTemplate jdbc = new JdbcTemplate(covenant.dataSource("orders", pool));

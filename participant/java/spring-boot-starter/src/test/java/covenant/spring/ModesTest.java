@@ -44,9 +44,7 @@ class ModesTest {
                   CovenantAutoConfiguration.class,
                   DataSourceAutoConfiguration.class,
                   DataSourceTransactionManagerAutoConfiguration.class))
-          .withPropertyValues(
-              "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
-              "covenant.primary=orders");
+          .withPropertyValues("covenant.endpoint=" + Servers.endpoint(), "covenant.primary=orders");
 
   private static void assertAtomic(ApplicationContext context) {
     Servers.table("orders", "spring_item", "(id int)");
@@ -107,7 +105,7 @@ class ModesTest {
                 "covenant.mode=" + mode,
                 "covenant.primary=orders",
                 "spring.datasource.url=" + URL,
-                "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"));
+                "covenant.endpoint=" + Servers.endpoint());
     // Spring Boot resets the loggers before it calls its initializers.
     List<Logged> logs = new ArrayList<>();
     application.initializers(

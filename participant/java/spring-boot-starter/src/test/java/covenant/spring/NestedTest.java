@@ -24,7 +24,7 @@ import org.springframework.transaction.support.TransactionTemplate;
 /** Propagation.NESTED and {@code nested}, in a transaction of Spring and in one of {@code run}. */
 class NestedTest {
   private final CovenantClient client =
-      CovenantClient.builder().endpoint(Servers.variable("COVENANT_ENDPOINT")).build();
+      CovenantClient.builder().endpoint(Servers.endpoint()).build();
   private final Covenant covenant = Covenant.builder(client).build();
   private final HikariDataSource pool = new HikariDataSource();
   private final JdbcTemplate jdbc = new JdbcTemplate(covenant.dataSource("orders", pool));

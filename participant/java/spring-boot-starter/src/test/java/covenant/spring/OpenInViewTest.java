@@ -90,7 +90,7 @@ class OpenInViewTest {
         .withUserConfiguration(Entities.class, Shop.class)
         .withUserConfiguration(hasOwnPool ? new Class<?>[] {OwnPool.class} : new Class<?>[0])
         .withPropertyValues(
-            "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
+            "covenant.endpoint=" + Servers.endpoint(),
             hasOwnPool ? "covenant.mode=local" : "covenant.mode=jta",
             hasOwnPool
                 ? "covenant.primary=orders"

@@ -172,7 +172,7 @@ class SendersTest {
   void aCalledServiceRefusesEachSendThatWaitsForTheCommit() {
     List<Runnable> sends = sendsThatFailAtCommit();
     application
-        .withPropertyValues("covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"))
+        .withPropertyValues("covenant.endpoint=" + Servers.endpoint())
         .run(context -> {
           for (Runnable send : sends) {
             assertThatThrownBy(() -> CallbacksTest.call(context, send))

@@ -50,7 +50,7 @@ class StartUpTest {
                   CovenantAutoConfiguration.class,
                   DataSourceAutoConfiguration.class,
                   DataSourceTransactionManagerAutoConfiguration.class))
-          .withPropertyValues("covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"));
+          .withPropertyValues("covenant.endpoint=" + Servers.endpoint());
   private final ApplicationContextRunner shop =
       bare.withPropertyValues("covenant.databases.orders.url=" + Servers.jdbcUrl("ORDERS_URL"));
 

@@ -63,7 +63,7 @@ class TwoBrokersTest {
                 "covenant.mode=" + mode,
                 "covenant.primary=orders",
                 "covenant.broker=near",
-                "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
+                "covenant.endpoint=" + Servers.endpoint(),
                 "spring.datasource.url=" + Servers.jdbcUrl("ORDERS_URL"),
                 "spring.batch.jdbc.initialize-schema=never")
             .run()) {

@@ -115,7 +115,7 @@ class DynamicTest {
                   AopAutoConfiguration.class))
           .withUserConfiguration(Routes.class)
           .withPropertyValues(
-              "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
+              "covenant.endpoint=" + Servers.endpoint(),
               "covenant.mode=local",
               "spring.datasource.dynamic.hikari.max-pool-size=2",
               POOL.formatted("master", Servers.jdbcUrl("ORDERS_URL")),

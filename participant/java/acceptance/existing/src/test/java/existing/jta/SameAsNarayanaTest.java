@@ -216,7 +216,7 @@ class SameAsNarayanaTest {
             "narayana.messaginghub.enabled=true",
             "covenant.primary=orders",
             "covenant.broker=office",
-            "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"))
+            "covenant.endpoint=" + Servers.endpoint())
         .run("--" + provider);
   }
 }

@@ -133,7 +133,7 @@ class SameResultsTest {
             "spring.jpa.hibernate.ddl-auto=create-drop",
             "spring.artemis.mode=embedded",
             "spring.artemis.embedded.enabled=false",
-            "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"))
+            "covenant.endpoint=" + Servers.endpoint())
         .run();
   }
 }

@@ -37,8 +37,7 @@ class NamingTest {
               AutoConfigurations.of(
                   CovenantAutoConfiguration.class,
                   ClassUtils.resolveClassName("covenant.spring.FallbackManager", null)))
-          .withPropertyValues(
-              "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"), "covenant.mode=local");
+          .withPropertyValues("covenant.endpoint=" + Servers.endpoint(), "covenant.mode=local");
 
   @BeforeEach
   void fill() {

@@ -97,7 +97,7 @@ class OnJtaTest {
                   ClassUtils.resolveClassName("covenant.spring.FallbackManager", null)))
           .withUserConfiguration(TwoManagers.class)
           .withPropertyValues(
-              "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
+              "covenant.endpoint=" + Servers.endpoint(),
               "covenant.mode=local",
               "covenant.beans.orders=one",
               "covenant.beans.stock=two");

@@ -177,7 +177,7 @@ class TenantsTest {
             .withBean("hooked", DataSource.class, () -> hooked)
             .withBean("plain", DataSource.class, () -> plain, bean -> bean.setPrimary(true))
             .withPropertyValues(
-                "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
+                "covenant.endpoint=" + Servers.endpoint(),
                 "covenant.mode=local",
                 property,
                 "covenant.beans.orders=" + (isMysql ? "plain" : "hooked"),
