@@ -24,6 +24,11 @@ async fn is_known_to_be_synchronous(site: &Site) -> Result<()> {
     .await
 }
 
+/// It need not be 1 after the start, because a machine that stalls for a lease begins a new term.
+async fn term(site: &Site) -> Result<f64> {
+    site.members[0].json(0, "cluster list").await?.number("term")
+}
+
 #[tokio::test]
 async fn h12_a_standby_goes_on_after_a_synchronous_failover_and_a_new_process_needs_one_command() -> Result<()>
 {
@@ -74,13 +79,15 @@ async fn h12_the_owner_goes_on_after_an_asynchronous_failover_that_lost_nothing(
     let (site, standby) = tokio::try_join!(Site::start(|c1| c1), Standby::new())?;
     standby.follow(&site.log, false).await?;
     site.commit("before").await?;
+    let before = term(&site).await?;
     // A clean stop sends the standby everything.
     site.log.stop().await?;
     standby.0.stop().await?;
     standby.take_over(&site.log).await?;
     site.commit("after").await?;
     assert_eq!(site.complete().await?, 0);
-    site.members[0].json(0, "cluster list").await?.has("term=2")
+    assert_eq!(term(&site).await?, before + 1.0);
+    Ok(())
 }
 
 #[tokio::test]
@@ -154,7 +161,7 @@ async fn h12_a_coordinator_on_a_clone_decides_nothing_for_the_originals_database
     site.commit("before").await?;
     let (dump, copy) = (Dump::of(&site.log).await?, site.log.another("copy").await?);
     dump.load(&copy).await?;
-    let order = site.prepare("open", WAIT_LIMIT).await?;
+    let (order, before) = (site.prepare("open", WAIT_LIMIT).await?, term(&site).await?);
     // A snapshot of the volume differs from its original in nothing but its address, like a server behind a proxy.
     let elsewhere = Proxy::start(site.log.address).await?;
     let c1 = site.members[0].launch().without("--log");
@@ -180,5 +187,6 @@ async fn h12_a_coordinator_on_a_clone_decides_nothing_for_the_originals_database
         out.exits(6).await?.says(&["may lack decisions"])?;
     }
     order.execute().await?.is("COMMITTED")?;
-    site.members[0].json(0, "cluster list").await?.has("term=1")
+    assert_eq!(term(&site).await?, before);
+    Ok(())
 }
