@@ -3,7 +3,7 @@
 //! The services of all four languages meet each fault together, so that the servers are started once. Each knows both
 //! coordinators, and reaches the first one through its line.
 //!
-//! A library must keep its connection while that line is held, which a busy machine cannot ensure. So this is in the long tier.
+//! Four services must act within real deadlines here, which a busy machine cannot ensure. So this is in the long tier.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
