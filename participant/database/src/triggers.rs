@@ -26,8 +26,8 @@ const CLOCKS_MS: Millis = 50;
 /// A tool may be waiting for an older branch, and drops its triggers as soon as that has committed.
 const OLD_BRANCH_MS: Millis = 250;
 
-/// The shortest time between two looks before a commit.
-const LOOK_PERIOD: Duration = Duration::from_millis(100);
+/// The shortest time between two looks before or during a commit.
+pub(crate) const LOOK_PERIOD: Duration = Duration::from_millis(100);
 
 /// The most times of triggers that are read and remembered.
 const MAX_TRIGGERS: usize = 100;
@@ -94,7 +94,10 @@ pub(crate) async fn note_quiet_point(
 
 /// One agent's recent commits and the triggers that it has seen. They outlive its sessions.
 #[derive(Default)]
-pub(crate) struct Triggers(Mutex<State>);
+pub(crate) struct Triggers {
+    state: Mutex<State>,
+    watching: tokio::sync::Mutex<()>,
+}
 
 #[derive(Default)]
 pub(crate) struct State {
@@ -109,7 +112,12 @@ pub(crate) struct State {
 
 impl Triggers {
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lets one of the slow commits look, so that they take only one further connection together.
+    pub(crate) fn turn_to_watch(&self, branch: &BranchId) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        (self.watching.try_lock().ok()).filter(|_| self.lock().wants_look(branch))
     }
 }
 
@@ -128,7 +136,7 @@ impl State {
         Some((now + between(asked, moment)).saturating_sub(branch.created))
     }
 
-    /// Whether the triggers must be read before this branch is committed.
+    /// Whether the triggers must be read before the commit of this branch ends.
     pub(crate) fn wants_look(&self, branch: &BranchId) -> bool {
         self.age(branch, Instant::now())
             .is_none_or(|age| age > OLD_BRANCH_MS)

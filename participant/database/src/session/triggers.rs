@@ -2,11 +2,14 @@
 
 use covenant_agent::BranchId;
 use covenant_agent::progress::MAX_RELEASED;
+use futures_util::FutureExt;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::work::Work;
 use crate::Error;
 use crate::connection::Connection;
-use crate::triggers::Look;
+use crate::triggers::{LOOK_PERIOD, Look};
 
 impl Work<'_> {
     /// Runs the statement that commits this branch, and remembers it for the next sweep.
@@ -34,7 +37,20 @@ impl Work<'_> {
             triggers.lock().note_commit(branch.clone());
             result
         };
-        self.write(commit).await
+        let (pending, mut end) = oneshot::channel::<()>();
+        let commit = self.write(commit).inspect(|_| drop(pending));
+        // A tool can create its triggers behind a slow statement, and drop them before the sweep. A look is never
+        // cancelled, because that would lose its connection.
+        let watch = async {
+            while timeout(LOOK_PERIOD, &mut end).await.is_err() {
+                if let Some(_turn) = triggers.turn_to_watch(branch)
+                    && let Ok(look) = self.pool.with(Look::take).await
+                {
+                    triggers.lock().note_look(&look);
+                }
+            }
+        };
+        tokio::join!(commit, watch).0
     }
 
     /// Checks the commits since the last sweep, and reports those that a trigger may have missed.
