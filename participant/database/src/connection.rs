@@ -50,6 +50,11 @@ impl Connection {
         }
     }
 
+    pub(crate) async fn is_mariadb(&mut self) -> Result<bool, Error> {
+        let query = "SELECT 1 FROM dual WHERE VERSION() LIKE '%MariaDB%'";
+        Ok(matches!(self, Self::MySql(_)) && !self.rows(query).await?.is_empty())
+    }
+
     /// Whether the last [`Connection::look`] found a PostgreSQL server with synchronous standbys.
     pub(crate) fn has_standbys(&self) -> bool {
         matches!(self, Self::Postgres(connection) if connection.has_standbys)

@@ -23,6 +23,7 @@ use crate::coordinator::{CALL_TIMEOUT, Coordinator, Log};
 use crate::other_logs::{self, OtherLogs};
 use crate::reads::Instance;
 use crate::tables::{self, Tables};
+use crate::triggers::Triggers;
 use crate::{Database, Error};
 
 /// The most frames that wait to be sent. Beyond it the session ends, and the coordinator repeats what is due.
@@ -88,6 +89,7 @@ pub(crate) async fn join(agent: &Context, log: Log, memory: &mut Memory) -> Resu
     let mut servers = Servers {
         database,
         coordinator,
+        triggers: &agent.triggers,
         log: &log,
         tables,
         began: *memory.began.get_or_insert_with(Instant::now),
@@ -136,6 +138,7 @@ pub(crate) async fn join(agent: &Context, log: Log, memory: &mut Memory) -> Resu
 struct Servers<'a> {
     database: &'a Database,
     coordinator: &'a Coordinator,
+    triggers: &'a Triggers,
     log: &'a Log,
     tables: Tables,
     began: Instant,

@@ -25,7 +25,7 @@ pub(crate) async fn finish_decided(agent: &Context) -> Result<(), Error> {
             Err(error) => return Err(error),
         };
         let Some(decision) = decision else { continue };
-        match connection.finish(decision, &id).await {
+        match agent.triggers.finish(&mut connection, decision, &id).await {
             // The branch that the lock's holder waits for may be a later one.
             Ok(_) | Err(Error::Statement(_)) => {}
             Err(error) => return Err(error),

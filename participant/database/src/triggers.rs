@@ -8,7 +8,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use covenant_agent::BranchId;
-use covenant_rules::{Millis, UnixMillis};
+use covenant_agent::xa::XaId;
+use covenant_rules::{Decision, Millis, UnixMillis};
 use tokio::time::Instant;
 
 use crate::Error;
@@ -35,6 +36,14 @@ const MAX_TRIGGERS: usize = 100;
 /// The key of the row in which the last quiet point after a trigger has its begin and the end of its patience.
 const QUIET_ROW: [&str; 2] = ["q00000000000", "00000000000000000000000000000000"];
 
+/// The query for the times of the newest triggers. It needs none of the agent's tables, which may be locked (A19).
+fn newest_triggers() -> String {
+    format!(
+        "SELECT DISTINCT 'trigger', FLOOR(UNIX_TIMESTAMP(created) * 1000), 0 FROM information_schema.triggers \
+         WHERE event_object_schema = DATABASE() AND created IS NOT NULL ORDER BY 2 DESC LIMIT {MAX_TRIGGERS}"
+    )
+}
+
 /// What one query shows. The times are by the server's clock.
 pub(crate) struct Look {
     asked: Instant,
@@ -51,8 +60,8 @@ impl Look {
         let read = format!(
             "SELECT 'now', FLOOR(UNIX_TIMESTAMP(NOW(3)) * 1000), 0 \
              UNION ALL SELECT 'quiet', log_position, bits FROM covenant_mark WHERE tag = '{tag}' AND log = '{log}' \
-             UNION ALL (SELECT DISTINCT 'trigger', FLOOR(UNIX_TIMESTAMP(created) * 1000), 0 FROM information_schema.triggers \
-             WHERE event_object_schema = DATABASE() AND created IS NOT NULL ORDER BY 2 DESC LIMIT {MAX_TRIGGERS})"
+             UNION ALL ({})",
+            newest_triggers()
         );
         let rows = connection.rows(&read).await?;
         let times = |kind| {
@@ -115,6 +124,49 @@ impl Triggers {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Remembers the triggers that exist now.
+    pub(crate) async fn look(&self, connection: &mut Connection) -> Result<(), Error> {
+        let asked = Instant::now();
+        let rows = connection.rows(&newest_triggers()).await?;
+        let times = rows.iter().filter_map(|row| row[1].parse().ok());
+        self.lock().note_look(asked, times);
+        Ok(())
+    }
+
+    /// Runs the statement that commits this branch, and remembers it for the next sweep.
+    pub(crate) async fn commit<T>(
+        &self,
+        connection: &mut Connection,
+        branch: &BranchId,
+        statement: impl AsyncFnOnce(&mut Connection) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        if self.lock().wants_look(branch) {
+            match self.look(connection).await {
+                // A commit must not depend on it. The sweep says why it fails.
+                Err(Error::Statement(_)) => {}
+                look => look?,
+            }
+        }
+        // A statement without an answer may have committed too.
+        let result = statement(connection).await;
+        self.lock().note_commit(branch.clone());
+        result
+    }
+
+    /// [`Connection::finish`] for the rare paths outside a session's own commits. It asks which server this is.
+    pub(crate) async fn finish(
+        &self,
+        connection: &mut Connection,
+        decision: Decision,
+        id: &XaId,
+    ) -> Result<bool, Error> {
+        let finish = async |connection: &mut Connection| connection.finish(decision, id).await;
+        match decision == Decision::Commit && connection.is_mariadb().await? {
+            true => self.commit(connection, &id.branch, finish).await,
+            false => finish(connection).await,
+        }
+    }
+
     /// Lets one of the slow commits look, so that they take only one further connection together.
     pub(crate) fn turn_to_watch(&self, branch: &BranchId) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         (self.watching.try_lock().ok()).filter(|_| self.lock().wants_look(branch))
@@ -137,21 +189,21 @@ impl State {
     }
 
     /// Whether the triggers must be read before the commit of this branch ends.
-    pub(crate) fn wants_look(&self, branch: &BranchId) -> bool {
+    fn wants_look(&self, branch: &BranchId) -> bool {
         self.age(branch, Instant::now())
             .is_none_or(|age| age > OLD_BRANCH_MS)
             && self.last_look.is_none_or(|last| last.elapsed() > LOOK_PERIOD)
     }
 
-    pub(crate) fn note_look(&mut self, look: &Look) {
-        self.last_look = Some(look.asked);
-        self.seen.extend(&look.triggers);
+    fn note_look(&mut self, asked: Instant, triggers: impl Iterator<Item = UnixMillis>) {
+        self.last_look = Some(asked);
+        self.seen.extend(triggers);
         while self.seen.len() > MAX_TRIGGERS {
             self.seen.pop_first();
         }
     }
 
-    pub(crate) fn note_commit(&mut self, branch: BranchId) {
+    fn note_commit(&mut self, branch: BranchId) {
         self.commits.push((branch, Instant::now()));
     }
 
@@ -161,7 +213,7 @@ impl State {
 
     /// Forgets the commits that this look clears, and returns those that no quiet point can clear any more.
     pub(crate) fn judge(&mut self, look: &Look) -> Vec<BranchId> {
-        self.note_look(look);
+        self.note_look(look.asked, look.triggers.iter().copied());
         let is_final =
             (self.seen.last()).is_some_and(|newest| newest + QUIET_WITHIN_MS + QUIET_WRITE_MS < look.now);
         let (mut missed, (quiet_from, quiet_until)) = (Vec::new(), look.quiet);

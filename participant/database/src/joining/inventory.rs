@@ -33,8 +33,11 @@ impl Sources<Error> for Servers<'_> {
 
     async fn commit(&mut self, branch: &BranchId) -> Result<(), Error> {
         let (branch, tag) = (branch.clone(), self.tables.tag);
-        let id = XaId { branch, tag };
-        self.connection()?.finish(Decision::Commit, &id).await.map(drop)
+        let (id, triggers) = (XaId { branch, tag }, self.triggers);
+        triggers
+            .finish(self.connection()?, Decision::Commit, &id)
+            .await
+            .map(drop)
     }
 
     async fn proofs(&mut self, log: Lineage, branches: &[BranchId]) -> Result<(Vec<bool>, Marks), Error> {

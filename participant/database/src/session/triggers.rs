@@ -12,7 +12,7 @@ use crate::connection::Connection;
 use crate::triggers::{LOOK_PERIOD, Look};
 
 impl Work<'_> {
-    /// Runs the statement that commits this branch, and remembers it for the next sweep.
+    /// Runs the statement that commits this branch, and watches for triggers until it is answered.
     pub(super) async fn commit<T>(
         &self,
         branch: &BranchId,
@@ -21,32 +21,16 @@ impl Work<'_> {
         let Some(triggers) = self.triggers else {
             return self.write(statement).await;
         };
-        let commit = async |connection: &mut Connection| {
-            if triggers.lock().wants_look(branch) {
-                match Look::take(connection).await {
-                    // A commit must not depend on it. The sweep says why it fails.
-                    Err(Error::Statement(_)) => {}
-                    look => {
-                        let look = look?;
-                        triggers.lock().note_look(&look);
-                    }
-                }
-            }
-            // A statement without an answer may have committed too.
-            let result = statement(connection).await;
-            triggers.lock().note_commit(branch.clone());
-            result
-        };
+        let commit = async |connection: &mut Connection| triggers.commit(connection, branch, statement).await;
         let (pending, mut end) = oneshot::channel::<()>();
         let commit = self.write(commit).inspect(|_| drop(pending));
         // A tool can create its triggers behind a slow statement, and drop them before the sweep. A look is never
         // cancelled, because that would lose its connection.
         let watch = async {
             while timeout(LOOK_PERIOD, &mut end).await.is_err() {
-                if let Some(_turn) = triggers.turn_to_watch(branch)
-                    && let Ok(look) = self.pool.with(Look::take).await
-                {
-                    triggers.lock().note_look(&look);
+                if let Some(_turn) = triggers.turn_to_watch(branch) {
+                    // The sweep says why it fails.
+                    let _ = self.pool.with(async |other| triggers.look(other).await).await;
                 }
             }
         };

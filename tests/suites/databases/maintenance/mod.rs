@@ -4,6 +4,7 @@ mod moves;
 mod points;
 mod quiet;
 mod tasks;
+mod triggers;
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,7 +1,5 @@
 //! Changes a table, builds a replica and refreshes staging.
 
-use tokio::sync::watch;
-
 use super::*;
 
 /// Runs a block while a transfer is prepared, and commits that once the block's quiet point waits for it.
@@ -88,64 +86,6 @@ async fn a28_a_table_is_changed_without_a_loss_and_a_row_that_is_lost_without_th
     site.stock.run("INSERT INTO moves (name) VALUES ('z')").await?;
     (site.exits(0, "reconcile settle --all --completed --reason inserted --yes")).await?;
     is_whole(&site, &[]).await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a28_a_trigger_that_comes_and_goes_while_the_commit_is_on_its_way_is_seen() -> Result<()> {
-    let mut site = bank(Setup {
-        separate_agents: true,
-        ..Setup::default()
-    })
-    .await?;
-    let line = Proxy::start(site.stock.address).await?;
-    let (commit, looks) = (watch::Sender::new("unsent"), Arc::new(AtomicUsize::new(0)));
-    let shared = (commit.clone(), looks.clone());
-    line.tap(Box::new(move |chunk| {
-        let (commit, looks) = shared.clone();
-        Box::pin(async move {
-            let text = String::from_utf8_lossy(&chunk.bytes);
-            looks.fetch_add(
-                text.matches("information_schema.triggers").count(),
-                Ordering::SeqCst,
-            );
-            if text.contains("XA COMMIT") && *commit.borrow() != "free" {
-                commit.send_replace("held");
-                commit.subscribe().wait_for(|state| *state == "free").await.ok()?;
-            }
-            Some(chunk.bytes)
-        })
-    }));
-    site.agents = None;
-    let stock = format!("stock={}", site.stock.url_at(line.address()));
-    site.agents = Some(site.agent_command(&[&site.orders]).arg(stock).spawn()?);
-    let is_back = async || {
-        ensure!(line.passed().0 > 0, "the old agent is still there");
-        site.json(0, "status").await
-    };
-    wait_until("the new agents", WAIT_LIMIT, is_back).await?;
-    site.wait_joined().await?;
-
-    let transaction = prepared(&site, "x").await?;
-    let tool = async {
-        commit.subscribe().wait_for(|state| *state == "held").await?;
-        let create = "CREATE TRIGGER follow AFTER INSERT ON moves FOR EACH ROW SET @seen = 1";
-        site.stock.admin(create).await?;
-        // The second look begins when the first has its answer.
-        let enough = looks.load(Ordering::SeqCst) + 2;
-        let has_looked = async || {
-            (looks.load(Ordering::SeqCst) >= enough)
-                .then_some(())
-                .context("too few")
-        };
-        wait_until("the agent's looks", WAIT_LIMIT, has_looked).await?;
-        site.stock.admin("DROP TRIGGER follow").await?;
-        Ok(commit.send_replace("free"))
-    };
-    tokio::try_join!(transaction.execute(), tool)?.0.is("COMMITTED")?;
-    let is_listed = async || site.json(1, "reconcile").await;
-    let report = wait_until("the entry", 3 * WAIT_LIMIT, is_listed).await?;
-    let entry = format!(r#"transaction_id={} lacks=["stock"]"#, transaction.id);
-    contains(report.row("affected", &entry)?.text("detail")?, &["trigger"])
 }
 
 #[cfg(feature = "long")]
