@@ -362,7 +362,7 @@ groups:
           runbook: docs/operating/runbook.md#covenantetcdnotcompacted-etcd_not_compacted
 
       - alert: CovenantLogDatabase
-        expr: covenant_needs{code=~"LOG_NOT_VACUUMED|LOG_UNSAFE"} > 0
+        expr: covenant_needs{code=~"LOG_NOT_VACUUMED|LOG_UNSAFE|LOG_LOGIN_FAILS"} > 0
         labels: { severity: warning }
         annotations:
           summary: "The PostgreSQL with the log of {{ $labels.instance }} needs an operator: {{ $labels.code }}"

@@ -55,6 +55,12 @@ pub fn awaits_acceptance(message: &str) -> bool {
     message.contains(ACCEPT_LOG)
 }
 
+/// The whole command that such a message names.
+#[must_use]
+pub fn acceptance_command(message: &str) -> Option<&str> {
+    message.split('`').find(|part| part.starts_with(ACCEPT_LOG))
+}
+
 /// Whether the admin command with this name in the audit log is about a saga, so that its id is a saga's.
 #[must_use]
 pub fn is_about_saga(command: &str) -> bool {

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use covenant_proto::sentences::ACCEPT_LOG;
 
-use crate::log::{Closure, Cursor, Owner, REWRITING, State, Unchecked};
+use crate::log::{Closure, Cursor, Owner, State, Unchecked};
 use crate::replica::{each_batch, place};
 use crate::store::Change;
 use crate::witness::Accident;
 use crate::{Error, Member, lock};
 
-/// A rewritten log begins this far after all known replicas, so that every other member loads it anew.
+/// A rewritten log begins this far after all known replicas and batches, so that every other member loads it anew.
 const REWRITE_GAP: u64 = 1 << 40;
 
 /// What `covenant log accept` has to accept.
@@ -91,7 +91,7 @@ impl Member {
         };
         // A member whose replica has more gets one lease to close the log.
         let lease = Duration::from_millis(last.lease_ms);
-        if witness.vouches(state, last) || witness.acceptance(state).is_some() {
+        if witness.vouches(state, last, self.replica.is_borrowed()) || witness.acceptance(state).is_some() {
             return Ok(since.elapsed() > lease);
         }
         // The last owner may still take it.
@@ -135,7 +135,8 @@ impl Member {
         Some(unchecked)
     }
 
-    /// H14: once an operator has said so, replaces a log that has gone back by this member's replica.
+    /// H14: once an operator has said so, uploads this member's replica beside a log that has gone back, and then
+    /// switches to it.
     pub(crate) fn rewrite_if_accepted(&self, seen: &State) -> Result<(), Error> {
         let audit = lock(&self.witness).acceptance(seen);
         let (Some(audit), Some(own)) = (audit, self.replica.cursor()) else {
@@ -146,8 +147,9 @@ impl Member {
                 seen.closed.as_deref().unwrap_or_default()
             )));
         };
+        let uploaded = seen.rewrite.map_or(0, |interrupted| interrupted.offset);
         let beginning = Cursor {
-            offset: own.offset.max(seen.end()) + REWRITE_GAP,
+            offset: own.offset.max(seen.end()).max(uploaded) + REWRITE_GAP,
             digest: crate::random()?,
             ..own
         };
@@ -156,8 +158,8 @@ impl Member {
         self.wait(self.log.begin_rewrite(seen, beginning))?;
         tracing::info!("writing the log again from this coordinator's replica");
         let end = each_batch(&self.replica, beginning, |cursors, batch| {
-            let state = self.wait(self.log.append_copy(REWRITING, cursors, batch.into()))?;
-            (state.head == Some(cursors[1])).ok_or_else(interrupted)
+            let state = self.wait(self.log.append_rewrite(seen, cursors, batch.into()))?;
+            (state.rewrite == Some(cursors[1])).ok_or_else(interrupted)
         })?;
         let released = Owner {
             released_to: Some(self.address.clone()),
@@ -166,9 +168,13 @@ impl Member {
         let unchecked = Unchecked {
             has_lost: true,
             audit: Some(audit),
+            end: None,
         };
-        let state = self.wait(self.log.finish_rewrite(end, &released, &unchecked))?;
-        if state.closed.is_some() {
+        let state = self.wait(
+            self.log
+                .finish_rewrite(seen, [beginning, end], &released, unchecked),
+        )?;
+        if state.head != Some(end) {
             return Err(interrupted());
         }
         place(&self.replica, end)

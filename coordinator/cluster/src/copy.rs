@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use covenant_journal::{ImageError, Journal, Options, open_store, set_role};
 
-use crate::log::{Closure, Cursor, Log, State, UNFINISHED, WENT_BACK, moved_to};
+use crate::log::{Closure, Cursor, Log, State, Unchecked, WENT_BACK, moved_to};
 use crate::replica::{Position, audit_once, decode, each_batch, place};
 use crate::store::Change;
-use crate::{Error, REPLICA_ROLE, Replica, Settings, fold};
+use crate::{Error, REPLICA_ROLE, Replica, Settings, end, fold};
 
 const PLAIN_ROLE: &str = "coordinator";
 
@@ -89,6 +89,9 @@ impl Copier {
         let mut state = self.wait(self.log.read(None))?;
         if let Some(postgres) = self.log.postgres() {
             self.wait(postgres.check_settings())?;
+            if state.head.is_none() {
+                self.wait(postgres.check_may_create())?;
+            }
         }
         let is_plain = !crate::is_replica(directory);
         let role = if is_plain { PLAIN_ROLE } else { REPLICA_ROLE };
@@ -128,7 +131,11 @@ impl Copier {
         }
         place(&replica, end)?;
         let uploaded = if fits { end } else { beginning };
-        let state = self.wait(self.log.finish_copy(uploaded, end))?;
+        let unchecked = end::read(directory)?.map(|last| Unchecked {
+            end: Some(last),
+            ..Unchecked::default()
+        });
+        let state = self.wait(self.log.finish_copy(uploaded, end, unchecked))?;
         state.closed.map_or(Ok(fits), |why| Err(Error::Closed(why)))
     }
 
@@ -139,7 +146,7 @@ impl Copier {
         mut progress: impl FnMut(u64),
     ) -> Result<Cursor, Error> {
         each_batch(replica, beginning, |[from, to], batch| {
-            self.wait(self.log.append_copy(UNFINISHED, [from, to], batch.into()))?;
+            self.wait(self.log.append_copy([from, to], batch.into()))?;
             let stored = self.wait(self.log.read(Some(from.offset)))?.batches;
             if stored.first().map(|batch| from.after(batch)) != Some(to) {
                 return Err(self.not_continued());
@@ -166,6 +173,7 @@ impl Copier {
             return Ok(());
         }
         let replica = Replica::open(directory, &Options::new(REPLICA_ROLE))?;
+        replica.note_source(&state);
         let mut cursor = replica.cursor().unwrap_or(Cursor::beginning(head.log));
         let is_behind = replica
             .cursor()
@@ -238,10 +246,9 @@ impl Copier {
                 "may lack decisions, because its coordinators know it as {hosts}; use their URL"
             )));
         }
-        // Out of the store, nothing would remember the doubt.
-        if state.has_gone_back()
-            || (state.closed.is_none() && (state.change().is_some() || state.unchecked.is_some()))
-        {
+        // Only a coordinator on this store can act on these.
+        let is_accepted = (state.unchecked.as_ref()).is_some_and(|one| one.has_lost || one.audit.is_some());
+        if state.has_gone_back() || (state.closed.is_none() && (state.change().is_some() || is_accepted)) {
             return Err(
                 self.refusal("may lack decisions; start a coordinator on it, and follow `covenant status`")
             );
@@ -260,8 +267,13 @@ impl Copier {
         }
         // A plain directory needs this note of its end to detect a lost tail. A replica does not keep one.
         let journal = Journal::open_image(Arc::clone(&replica.image), Options::new(PLAIN_ROLE))?.journal;
-        replica.image.note_end(journal.durable_lsn())?;
+        let last = journal.durable_lsn();
+        replica.image.note_end(last)?;
         journal.close()?;
+        // No coordinator runs, so nobody knows whether PostgreSQL was put back from a snapshot (H13).
+        let is_unchecked = self.settings.is_postgres() || state.unchecked.is_some();
+        let doubted = state.unchecked.and_then(|one| one.end).unwrap_or(last);
+        end::write(directory, is_unchecked.then_some(doubted.min(last)))?;
         let id = claim(directory)?;
         audit_once(&*replica.image, id.as_bytes(), &audit(&id))?;
         Ok(set_role(directory, PLAIN_ROLE)?)

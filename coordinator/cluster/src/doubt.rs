@@ -98,7 +98,7 @@ async fn serves(channel: Channel) -> bool {
 }
 
 /// For the owner: waits until a standby doubts it.
-pub(crate) async fn raised(member: &Member) {
+pub(crate) async fn raised(member: Arc<Member>) {
     loop {
         sleep(LOOK_PERIOD).await;
         if member.log.state().await.is_ok_and(|state| state.is_doubted()) {

@@ -21,6 +21,9 @@ pub enum Access {
 /// A coordinator's databases, by name.
 pub type Databases = BTreeMap<String, Access>;
 
+/// The identities of a log's databases, by name.
+pub type Identities = BTreeMap<String, String>;
+
 /// What a standby with these databases lacks. The result does not name the standby.
 pub(crate) fn compare(own: &Databases, of_owner: &Databases) -> Vec<LackedDatabase> {
     let lack = |name: &String| {

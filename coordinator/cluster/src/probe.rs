@@ -3,7 +3,7 @@
 use crate::log::{Log, Store};
 use crate::postgres::Postgres;
 use crate::space::Space;
-use crate::{Error, Settings, etcd, space_watch};
+use crate::{Error, Identities, Settings, etcd, space_watch};
 
 /// A connection to the store of one log.
 pub struct Probe {
@@ -37,6 +37,14 @@ impl Probe {
         }
         let closed = state.closed.clone().filter(|_| !state.has_gone_back());
         closed.map_or(Ok(state.head.is_some()), |why| Err(Error::Closed(why)))
+    }
+
+    /// The identity of each database that the log works with, by name. It is empty until a coordinator has tested them.
+    ///
+    /// # Errors
+    /// If the store cannot be used.
+    pub async fn databases(&self) -> Result<Identities, Error> {
+        Ok(self.log.read(None).await?.databases)
     }
 
     /// Creates the log, unless there is one.
@@ -80,7 +88,7 @@ impl Probe {
     }
 
     async fn warnings_of(&self, postgres: &Postgres) -> Result<Vec<String>, Error> {
-        let (mut warnings, state) = (postgres.warnings().await?, self.log.state().await?);
+        let (mut warnings, state) = (Vec::from_iter(postgres.warning()), self.log.state().await?);
         warnings.extend(postgres.health().await?.1.into_iter().map(|(_, why)| why));
         if state.change().is_some() || state.has_gone_back() {
             let why = "the log's database has failed over, was restored or is a clone, so nothing is decided; \

@@ -4,6 +4,7 @@
 //! crash in the middle of a batch does no harm, and why a replica can be copied while it changes.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use covenant_proto::v1::CopyReplicaResponse;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::log::{Cursor, json};
+use crate::log::{Cursor, State, json};
 use crate::{Error, lock};
 
 /// The role of a replica's directory. No coordinator starts on it alone, because it may lack the last decisions.
@@ -39,6 +40,14 @@ pub(crate) struct Position {
     pub(crate) whole_at: u64,
 }
 
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    position: Position,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_borrowed: bool,
+}
+
 /// The key of the stored position. It sorts above every key that a backup reads.
 fn position_key() -> Key {
     Key::new(&[0xff; 9]).expect("it is short")
@@ -49,6 +58,7 @@ pub struct Replica {
     pub(crate) image: Arc<dyn Image>,
     position: Mutex<Option<Position>>,
     durable: Mutex<Option<Cursor>>,
+    is_borrowed: AtomicBool,
     /// Held while writing. Counts how often the replica was emptied.
     writing: Mutex<u64>,
     forcing_since: Mutex<Option<Instant>>,
@@ -77,12 +87,14 @@ impl Replica {
     /// # Errors
     /// If it cannot be read.
     pub fn on(image: Arc<dyn Image>) -> Result<Self, Error> {
-        let position = image
+        let stored = image
             .get(Space::Meta, &position_key())?
             .map(|bytes| read_position(&bytes))
             .transpose()?;
+        let position = stored.as_ref().map(|one| one.position);
         Ok(Self {
             image,
+            is_borrowed: stored.is_some_and(|one| one.is_borrowed).into(),
             position: position.into(),
             durable: position.map(|at| at.cursor).into(),
             writing: Mutex::default(),
@@ -119,6 +131,19 @@ impl Replica {
 
     pub(crate) fn durable(&self) -> Option<Cursor> {
         *lock(&self.durable)
+    }
+
+    /// H12: whether its end was read from a log that had moved, and so is no evidence that this log is whole.
+    pub(crate) fn is_borrowed(&self) -> bool {
+        self.is_borrowed.load(Ordering::Relaxed)
+    }
+
+    /// Must be called before the replica takes anything from this state. The next position is stored with the result.
+    pub(crate) fn note_source(&self, state: &State) {
+        if state.change().is_none() || self.cursor() != state.head {
+            self.is_borrowed
+                .store(state.change().is_some(), Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -161,7 +186,13 @@ impl Replica {
     }
 
     pub(crate) fn set_position(&self, position: Option<Position>) -> Result<(), Error> {
-        let value = position.as_ref().map(json);
+        let is_borrowed = self.is_borrowed();
+        let value = position.map(|position| {
+            json(&Stored {
+                position,
+                is_borrowed,
+            })
+        });
         self.image.apply(
             &Change {
                 space: Space::Meta,
@@ -272,7 +303,7 @@ impl Replica {
     pub(crate) fn receive(&self, piece: &CopyReplicaResponse) -> Result<(), Error> {
         self.write(&decode(&piece.changes)?)?;
         if !piece.position.is_empty() {
-            let position = read_position(&piece.position)?;
+            let position = read_position(&piece.position)?.position;
             self.set_position(Some(position))?;
         }
         self.force()
@@ -286,7 +317,7 @@ fn address(space: u32, key: &[u8]) -> Result<(Space, Key), Error> {
         .ok_or_else(|| Error::unreadable("a change of the log"))
 }
 
-fn read_position(bytes: &[u8]) -> Result<Position, Error> {
+fn read_position(bytes: &[u8]) -> Result<Stored, Error> {
     serde_json::from_slice(bytes).map_err(|_| Error::unreadable("the position of a replica"))
 }
 

@@ -24,6 +24,8 @@ pub struct Settings {
     pub lease_ms: u64,
     /// Whether standbys wait for this owner's lease even if its process has died.
     pub wait_for_lease: bool,
+    /// Whether the log may be in a PostgreSQL whose standbys are all asynchronous, so that a failover can lose decisions.
+    pub allow_async_standbys: bool,
     /// The minimum amount of log that the store keeps as batches. At eight times as much on etcd, new work is refused.
     pub keep_bytes: u64,
     /// How many coordinators must have a batch on their disks before it is deleted from etcd.
@@ -50,6 +52,7 @@ impl Default for Settings {
             advertise: OFF.into(),
             lease_ms: 5_000,
             wait_for_lease: false,
+            allow_async_standbys: false,
             keep_bytes: 64 << 20,
             copies: 2,
             compact: true,

@@ -16,6 +16,9 @@ const SIZE_PERIOD: Duration = Duration::from_secs(1);
 /// The same for PostgreSQL, which has no quota.
 const HEALTH_PERIOD: Duration = Duration::from_secs(5);
 
+/// How often a new login to PostgreSQL is tested, while the last one has worked.
+const LOGIN_PERIOD: Duration = Duration::from_secs(15);
+
 /// How often the right to compact is checked. An operator may change roles, or turn authentication on, at any time.
 const RIGHT_PERIOD: Duration = Duration::from_secs(60);
 
@@ -23,6 +26,7 @@ const RIGHT_PERIOD: Duration = Duration::from_secs(60);
 /// setup shows at their start and not at a takeover.
 pub(crate) async fn run(member: Weak<Member>) {
     let (mut right_checked, mut has_warned) = (None::<Instant>, false);
+    let (mut logged_in, mut has_failed) = (Instant::now(), false);
     while let Some(member) = member
         .upgrade()
         .filter(|one| !one.has_left.load(Ordering::Acquire))
@@ -30,7 +34,19 @@ pub(crate) async fn run(member: Weak<Member>) {
         let etcd = match &member.log.store {
             Store::Etcd(etcd) => etcd,
             Store::Postgres(postgres) => {
-                let is_answered = look_at_postgres(&member, postgres, &mut has_warned).await.is_ok();
+                if !std::mem::replace(&mut has_warned, true) {
+                    postgres.warning().inspect(|why| tracing::warn!("{why}"));
+                }
+                if logged_in.elapsed() > LOGIN_PERIOD {
+                    let failure = postgres.test_login().await.err();
+                    if failure.is_none() {
+                        logged_in = Instant::now();
+                    }
+                    // As for a database, only the second failure in a row counts.
+                    let is_second = std::mem::replace(&mut has_failed, failure.is_some());
+                    note_login(&member, failure.filter(|_| is_second));
+                }
+                let is_answered = look_at_postgres(&member, postgres).await.is_ok();
                 drop(member);
                 tokio::time::sleep(if is_answered { HEALTH_PERIOD } else { SIZE_PERIOD }).await;
                 continue;
@@ -68,16 +84,22 @@ pub(crate) async fn run(member: Weak<Member>) {
     }
 }
 
-async fn look_at_postgres(member: &Member, postgres: &Postgres, has_warned: &mut bool) -> Result<(), Error> {
+async fn look_at_postgres(member: &Member, postgres: &Postgres) -> Result<(), Error> {
     let (bytes, problems) = postgres.health().await?;
     lock(&member.space).bytes = bytes;
     report(member, problems, false);
-    if !*has_warned {
-        let warnings = postgres.warnings().await?;
-        warnings.iter().for_each(|why| tracing::warn!("{why}"));
-        *has_warned = true;
-    }
     Ok(())
+}
+
+fn note_login(member: &Member, failure: Option<String>) {
+    let mut presence = lock(&member.presence);
+    if let (Some(why), None) = (&failure, &presence.login_failure) {
+        tracing::error!(
+            code = "LOG_LOGIN_FAILS",
+            "a new login to the log's database fails: {why}"
+        );
+    }
+    presence.login_failure = failure.map(|why| format!("{why:.300}"));
 }
 
 fn report(member: &Member, problems: Vec<(&'static str, String)>, is_logged: bool) {

@@ -9,6 +9,7 @@ use covenant_net::{Dialer, Role};
 use covenant_proto::v1::CopyReplicaRequest;
 use covenant_proto::v1::cluster_service_client::ClusterServiceClient;
 
+use crate::fitness::Fitness;
 use crate::log::{Closure, Cursor, Owner, READ_BYTES, State, WENT_BACK};
 use crate::member::Task;
 use crate::replica::{Position, decode};
@@ -84,11 +85,7 @@ impl Member {
             );
         }
         let cursor = self.replica.cursor();
-        let state = self.wait(self.log.read(cursor.map(|cursor| cursor.offset)))?;
-        if !self.limits_fit.load(Ordering::Relaxed) {
-            self.wait(self.log.check_settings())?;
-            self.limits_fit.store(true, Ordering::Relaxed);
-        }
+        let state = self.read_from(cursor)?;
         // Closing the log (H8) is permanent, so rule out a stale read first.
         let known = self
             .replica
@@ -99,14 +96,12 @@ impl Member {
             return Ok(None);
         }
         let Some(head) = self.check(&state, cursor)? else {
-            if !self.settings.create {
-                return Err(Error::NoLog(self.log.url.clone()));
-            }
-            return self.wait(self.log.create()).map(|_| None);
+            return self.create().map(|()| None);
         };
         let pulse_silence = self.wait(self.log.pulse_silence(&state))?;
         lock(&self.view).update(&state, pulse_silence);
         lock(&self.witness).see(&state);
+        self.replica.note_source(&state);
         let is_at_end = match state.closure() {
             Some(Closure::Rewriting) => Ok(true),
             _ => self.catch_up(&state, head, follower),
@@ -133,6 +128,31 @@ impl Member {
         follower.waiting();
         std::thread::sleep(POLL_PERIOD);
         Ok(None)
+    }
+
+    /// Reads the log after the replica's end. Until that has worked once, it also checks the store.
+    fn read_from(&self, cursor: Option<Cursor>) -> Result<State, Error> {
+        let is_checked = self.limits_fit.load(Ordering::Relaxed);
+        if let Some(postgres) = self.log.postgres().filter(|_| !is_checked) {
+            self.wait(postgres.update_functions())?;
+        }
+        let state = self.wait(self.log.read(cursor.map(|cursor| cursor.offset)))?;
+        if !is_checked {
+            self.wait(self.log.check_settings())?;
+            self.limits_fit.store(true, Ordering::Relaxed);
+        }
+        Ok(state)
+    }
+
+    /// Creates the log that the store lacks, if this member may.
+    fn create(&self) -> Result<(), Error> {
+        if let Some(postgres) = self.log.postgres() {
+            self.wait(postgres.check_standbys())?;
+        }
+        if !self.settings.create {
+            return Err(Error::NoLog(self.log.url.clone()));
+        }
+        self.wait(self.log.create()).map(drop)
     }
 
     /// Brings the replica closer to `head`, and returns whether it is there.
@@ -249,7 +269,7 @@ impl Member {
         let Some(owner) = &state.owner else { return true };
         let silence = lock(&self.view).owner_silence();
         // An unfit member can still deliver decisions, so it takes the log if no other member does within two leases.
-        if self.replica.is_full() || self.credentials.lapse().is_some() {
+        if self.replica.is_full() || self.credentials.lapse().is_some() || self.has_other_databases(state) {
             return silence >= 2 * Duration::from_millis(owner.lease_ms);
         }
         let view = lock(&self.view);
@@ -297,11 +317,20 @@ impl Member {
             "this coordinator owns the log"
         );
         lock(&self.witness).own(&owner);
-        let (members, unchecked) = (seen.members.clone(), state.unchecked.clone());
-        lock(&self.view).update(&State { members, ..state }, None);
+        self.replica.note_source(&state);
+        let (members, databases) = (seen.members.clone(), seen.databases.clone());
+        let unchecked = state.unchecked.clone();
+        lock(&self.view).update(
+            &State {
+                members,
+                databases,
+                ..state
+            },
+            None,
+        );
         self.set_progress(true, 0);
         let leadership = Tenure::begin(self, owner, end, sent, unchecked);
-        upkeep::start(&leadership);
+        upkeep::start(&leadership, Fitness::after(seen));
         match leadership.audit_acceptance() {
             Err(_) if !leadership.lasts() => return Ok(None),
             audited => audited?,

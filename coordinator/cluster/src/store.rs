@@ -40,7 +40,7 @@ pub(crate) struct Request {
     pub(crate) trim: Option<Range<u64>>,
     /// What takes their place in PostgreSQL.
     pub(crate) fold: Option<Fold>,
-    /// Whether all batches and folded values are deleted first. Only PostgreSQL does that.
+    /// Whether the log begins anew at the start that it puts, so that PostgreSQL deletes all folded values.
     pub(crate) clears: bool,
     /// Whether it may create the store's tables.
     pub(crate) creates: bool,

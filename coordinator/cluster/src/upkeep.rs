@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout_at;
 
+use crate::fitness::Fitness;
 use crate::log::{Owner, State};
 use crate::member::Task;
 use crate::pulse::Pulse;
@@ -26,14 +27,16 @@ const URGENT_COMPACT_PERIOD: Duration = Duration::from_secs(2);
 /// A member that has been silent for this long is taken off the list. It comes back by starting.
 const FORGET_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
-pub(crate) fn start(leadership: &Arc<Tenure>) {
+pub(crate) fn start(leadership: &Arc<Tenure>, fitness: Fitness) {
     let runtime = leadership.member.log.runtime;
     runtime.spawn(renew(Arc::downgrade(leadership)));
     runtime.spawn(tidy(Arc::downgrade(leadership)));
+    runtime.spawn(fitness.watch(Arc::downgrade(leadership)));
 }
 
 async fn renew(leadership: Weak<Tenure>) -> Option<()> {
-    let mut is_doubted = false;
+    // The look for doubts outlasts a heartbeat, so that only one of its reads is ever under way.
+    let (mut is_doubted, mut raised) = (false, None);
     loop {
         let (leadership, sent) = (leadership.upgrade()?, Instant::now());
         let (member, owner) = (Arc::clone(&leadership.member), &leadership.owner);
@@ -62,7 +65,10 @@ async fn renew(leadership: Weak<Tenure>) -> Option<()> {
             .store(keeps_too_much || member.space().is_full(), Ordering::Relaxed);
         drop(leadership);
         let next = sent + (member.settings.lease() / 10).min(ANNOUNCE_PERIOD);
-        is_doubted = timeout_at(next.into(), doubt::raised(&member)).await.is_ok() || state.is_doubted();
+        let look = raised.get_or_insert_with(|| Box::pin(doubt::raised(member)));
+        let is_raised = timeout_at(next.into(), look).await.is_ok();
+        raised.take_if(|_| is_raised);
+        is_doubted = is_raised || state.is_doubted();
     }
 }
 
@@ -84,6 +90,7 @@ async fn heartbeat(member: &Member, owner: &Owner, is_doubted: bool) -> Result<S
 async fn tidy(leadership: Weak<Tenure>) -> Option<()> {
     // The revision up to which the next compaction goes, with the log's end and the time at that revision.
     let (mut planned, mut start, mut is_behind) = (None, 0, false);
+    let mut may_have_replaced = true;
     loop {
         if !is_behind {
             tokio::time::sleep(TIDY_PERIOD).await;
@@ -110,6 +117,9 @@ async fn tidy(leadership: Weak<Tenure>) -> Option<()> {
         is_behind = settings.is_postgres() && start > before && needless > start + MAX_TRIM_BYTES;
         if let Some(address) = gone {
             leadership.insist(|| log.forget(&address)).await?;
+        }
+        if let Some(postgres) = log.postgres().filter(|_| may_have_replaced) {
+            may_have_replaced = postgres.delete_replaced().await.unwrap_or(true);
         }
         let Some(etcd) = log.etcd() else { continue };
         let (revision, end, at) = *planned.get_or_insert((state.revision, state.end(), Instant::now()));

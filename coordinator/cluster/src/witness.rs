@@ -78,13 +78,15 @@ impl Witness {
     }
 
     /// H12: whether this process knows that a failover has kept every decision.
-    pub(crate) fn vouches(&self, state: &State, last: &Owner) -> bool {
+    /// Its replica is at the log's end, and `is_borrowed` if it got there only by reading the moved log.
+    pub(crate) fn vouches(&self, state: &State, last: &Owner, is_borrowed: bool) -> bool {
+        let has_release = last.released_to.is_some() && !is_borrowed && last.term >= self.term;
         let was_owner = self.was_last_owner(last) && last.released_to.is_none();
         let is_same = |(followed, recorded): (&Place, &Place)| followed.change_since(recorded).is_none();
         let both = self.followed.as_ref().zip(last.place.as_ref());
         let has_followed = both.is_some_and(is_same);
         let is_synchronous = has_followed && state.is_synchronous && last.term >= self.term;
-        state.change() == Some(Change::Timeline) && (was_owner || is_synchronous)
+        state.change() == Some(Change::Timeline) && (was_owner || is_synchronous || has_release)
     }
 
     pub(crate) fn acceptance(&self, state: &State) -> Option<Vec<u8>> {

@@ -1,12 +1,12 @@
 //! Lets fences wait after a *cold start*: one on a log in PostgreSQL whose end no running coordinator has known (H13).
 //!
 //! A lost COMMIT looks like an id that was never used. A fence would then roll back the branches that are still prepared.
-//! So every participant must first have said what it knows about the log's end.
+//! So every participant must first have said what it knows about the log's end. Until then none is told how
+//! far the log has come, because what it has stored is the evidence for a comparison of the databases (A23).
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use covenant_cluster::Tenure;
+use covenant_cluster::LogEnd;
 use covenant_rules::{Coordinator, Lineage, Name, Xid};
 use tonic::{Code, Status};
 
@@ -18,10 +18,16 @@ const MAX_NAMES: usize = 65_536;
 /// The most names in a message.
 const MAX_NAMED: usize = 5;
 
-#[derive(Default)]
+/// H15: whether the log is known to have gone back, and has not got a new lineage for that yet.
+pub(crate) fn has_gone_back(end: &LogEnd, machine: &Coordinator) -> bool {
+    match &machine.durable_state().suspect {
+        Some((participant, _)) => participant.is_some() && end.may_go_back(),
+        None => end.is_lost(),
+    }
+}
+
 pub(crate) struct ColdStart {
-    /// Only in a cluster. It knows whether the log is still unchecked.
-    leadership: Option<Arc<Tenure>>,
+    pub(crate) end: LogEnd,
     /// The databases' agents that have not shown their proofs yet. Other participants say it all in their Hello.
     owing: BTreeSet<Name>,
     shown: BTreeSet<Name>,
@@ -30,15 +36,23 @@ pub(crate) struct ColdStart {
 }
 
 impl ColdStart {
-    pub(crate) fn new(leadership: Option<Arc<Tenure>>) -> Self {
+    pub(crate) fn new(end: LogEnd) -> Self {
+        let [owing, shown, asked] = Default::default();
         Self {
-            leadership,
-            ..Self::default()
+            end,
+            owing,
+            shown,
+            asked,
         }
     }
 
     pub(crate) fn is_unchecked(&self) -> bool {
-        self.leadership.as_ref().is_some_and(|it| it.is_unchecked())
+        self.end.is_unchecked()
+    }
+
+    /// Whether an agent has begun to join under this name while the log was unchecked.
+    pub(crate) fn is_agent(&self, name: &Name) -> bool {
+        self.owing.contains(name) || self.shown.contains(name)
     }
 
     pub(crate) fn has_asked(&self, name: &Name) -> bool {
@@ -46,8 +60,8 @@ impl ColdStart {
     }
 
     /// The databases whose agents run in this process. The log may have lost one of those.
-    fn own_databases(&self) -> impl Iterator<Item = Name> {
-        let names = self.leadership.iter().flat_map(|it| it.member().database_names());
+    pub(crate) fn own_databases(&self) -> impl Iterator<Item = Name> {
+        let names = self.end.own_databases().into_iter();
         names.filter_map(|name| Name::new(&name).ok())
     }
 
@@ -119,11 +133,11 @@ impl ColdStart {
     pub(crate) fn end_if_asked(&self, machine: &Coordinator) {
         let is_over = match machine.is_suspect() {
             // SUSPECT fences nothing either, and neither does the log after it for the ids of this time.
-            true => machine.durable_state().suspect.is_some(),
+            true => machine.durable_state().suspect.is_some() && !has_gone_back(&self.end, machine),
             false => self.why_fences_wait(machine).is_none(),
         };
-        if let Some(leadership) = self.leadership.as_ref().filter(|_| is_over) {
-            leadership.mark_checked();
+        if is_over {
+            self.end.mark_checked();
         }
     }
 

@@ -21,6 +21,9 @@ impl Driver {
         {
             self.databases.agents.retire(name);
             self.databases.resources.remove(name);
+            if let Some(leadership) = &self.lifecycle.leadership {
+                leadership.member().retire_database(name.as_str());
+            }
             self.step_losses(|losses, driver| losses.retire(driver.facts(), name));
         }
         self.storage.audit_entry = Some(audit_entry(&self.machine, &command, &by));

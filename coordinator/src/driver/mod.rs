@@ -91,12 +91,19 @@ impl Driver {
         gate: covenant_net::Gate,
     ) -> Self {
         let keep_alive_ms = config.sessions.keep_alive_interval_ms + config.sessions.keep_alive_timeout_ms;
+        let mut databases = Databases::default();
+        if let Some(doubted) = recovered.end.doubted() {
+            databases
+                .losses
+                .lost_tail
+                .begin_at(doubted, recovered.journal.durable_lsn());
+        }
         Self {
             machine: recovered.machine,
             transactions: Transactions::new(recovered.archive, &config.transactions),
             sessions: Sessions::new(Duration::from_millis(keep_alive_ms) + CLOCK_PERIOD),
-            databases: Databases::default(),
-            cold_start: ColdStart::new(recovered.leadership.clone()),
+            databases,
+            cold_start: ColdStart::new(recovered.end),
             sagas: recovered.sagas,
             services: Services::new(spans.clone(), HttpSteps::new(http, recovered.leadership.clone())),
             feed: recovered.feed.retaining(config.events.clone()),
@@ -159,6 +166,7 @@ impl Driver {
                     self.feed.durable(lsn);
                     self.sagas.durable(lsn);
                     self.step(Event::Durable(lsn));
+                    self.start_again_if_gone_back();
                 }
                 taken = self.inputs.frames.recv_many(&mut frames, MAX_ROUND) => {
                     if taken == 0 || self.lifecycle.is_deposed() { break; }

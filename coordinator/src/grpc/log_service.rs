@@ -41,14 +41,17 @@ fn doubt(accepted: Acceptance) -> LogDoubt {
 #[tonic::async_trait]
 impl LogService for ClusterApi {
     async fn accept_log(&self, request: Request<AcceptLogRequest>) -> Rpc<AcceptLogResponse> {
-        let (member, actor) = (self.member()?, admin::actor(&request, &request.get_ref().actor)?);
-        let (request, cluster) = (request.into_inner(), member.cluster());
+        let actor = admin::actor(&request, &request.get_ref().actor)?;
+        let cluster = self.member().map(|member| member.cluster()).unwrap_or_default();
+        let request = request.into_inner();
         let (by, is_real) = (admin::operator(&actor, &request.reason)?, !request.validate_only);
         if request.term != cluster.term {
             return Err(admin::etag_mismatch());
         }
         let found = if request.without_proofs {
-            let leadership = member.tenure().ok_or_else(|| not_owner(&member))?;
+            if let Some(member) = self.member().ok().filter(|member| member.tenure().is_none()) {
+                return Err(not_owner(&member));
+            }
             let entry = entry(&by, LogDoubt::Unchecked, &cluster.log);
             let audit = move |driver: &mut Driver| {
                 let waits = driver.cold_start.why_fences_wait(&driver.machine).is_some()
@@ -58,13 +61,16 @@ impl LogService for ClusterApi {
             let (waits, durable) = self.0.call(audit).await?;
             if let Some(durable) = durable {
                 durable.await;
-                leadership.mark_checked();
+                self.0
+                    .call(|driver| Ok(driver.cold_start.end.clone()))
+                    .await?
+                    .mark_checked();
             }
             waits.then_some(LogDoubt::Unchecked)
         } else {
             let audit = |accepted| is_real.then(|| entry(&by, doubt(accepted), &cluster.log));
             let refused = |why: String| refusal::new(Code::FailedPrecondition, "NOT_ACCEPTED", why);
-            member.accept(audit).map_err(refused)?.map(doubt)
+            self.member()?.accept(audit).map_err(refused)?.map(doubt)
         };
         let doubt = found.unwrap_or(LogDoubt::None).into();
         Ok(Response::new(AcceptLogResponse { doubt }))

@@ -1,8 +1,8 @@
 //! Runs one *incarnation* of a coordinator: starts the listeners, stands by if it is in a cluster, recovers, and runs the
 //! loop.
 //!
-//! With the log in a directory, a process has one incarnation. In a cluster, a new one begins whenever the process
-//! loses the log, and keeps no state from the last one.
+//! A new one begins whenever the process loses a shared log, or finds that the log has gone back. It keeps no state from
+//! the last one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,8 +20,10 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use super::restore::renew_lineage;
 use super::standby;
 use crate::config::Retention;
+use crate::databases::has_gone_back;
 use crate::driver::{self, Driver, Handle, Inputs, Phase, Unfinished};
 use crate::monitoring::metrics::Monitor;
 use crate::sagas::http_steps::HttpServices;
@@ -284,9 +286,23 @@ async fn recover(
     leadership: Option<Arc<Tenure>>,
     indexes: Option<Indexes>,
 ) -> Result<recovery::Recovered, Error> {
-    let recovered =
-        tokio::task::spawn_blocking(move || recovery::recover(&config, &crash, leadership, indexes))
-            .await??;
+    let runtime = tokio::runtime::Handle::current();
+    let recover = move || {
+        let recovered = recovery::recover(&config, &crash, leadership.clone(), indexes)?;
+        if !has_gone_back(&recovered.end, &recovered.machine) {
+            return Ok(recovered);
+        }
+        recovered.journal.close()?;
+        drop(recovered);
+        let (former, lineage) = runtime.block_on(renew_lineage(recovery::open(
+            &config,
+            &crash,
+            leadership.clone(),
+        )?))?;
+        tracing::warn!(%former, %lineage, "the log has gone back, so it has a new lineage, and the databases are compared");
+        recovery::recover(&config, &crash, leadership, None)
+    };
+    let recovered: recovery::Recovered = tokio::task::spawn_blocking(recover).await??;
     tracing::info!(
         replayed = recovered.replayed,
         checkpoint = recovered.checkpoint,
@@ -303,7 +319,7 @@ async fn recover(
             code = "SUSPECT",
             "the log is SUSPECT: it was restored from a backup, or its last records were lost. The decisions in \
              the log are carried out. No new transaction is run, and every other query is answered UNKNOWN. \
-             Follow docs/operating/runbook.md, SUSPECT, before you run `covenant coordinator clear-suspect`"
+             `covenant status` gives the next step"
         );
     }
     Ok(recovered)

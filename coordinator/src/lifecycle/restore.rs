@@ -1,4 +1,5 @@
-//! Gives a log that was restored from a backup a new lineage (protocol.md, section 5).
+//! Gives a log that was restored from a backup, or has gone back with its database, a new lineage (protocol.md,
+//! section 5 and H15).
 //!
 //! The copy does not know what was decided after it was taken. With the old lineage kept as *former*, its COMMITs are still
 //! carried out and nothing else is presumed aborted (Q1, Q2). The log is also SUSPECT until an operator confirms that the old

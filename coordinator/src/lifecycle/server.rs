@@ -146,9 +146,6 @@ async fn run_incarnations(
     process: &mut Process<impl FnOnce(Ready)>,
     listeners: Listeners,
 ) -> Result<Vec<Unfinished>, Error> {
-    let Some(member) = process.member.clone() else {
-        return process.run_incarnation(listeners).await;
-    };
     // The ports stay open between two incarnations.
     let share = |listener: &TcpListener| {
         let shared = listener
@@ -164,7 +161,10 @@ async fn run_incarnations(
         if *process.is_stopping.borrow() {
             drop(listeners);
             // The standby may be stopping too, so report unfinished transactions unless it has taken over.
-            let is_settled = left.is_empty() || member.is_taken_over().await;
+            let is_settled = match &process.member {
+                Some(member) => left.is_empty() || member.is_taken_over().await,
+                None => false,
+            };
             return Ok(if is_settled { Vec::new() } else { left });
         }
     }

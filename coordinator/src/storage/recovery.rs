@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use covenant_cluster::Tenure;
+use covenant_cluster::{LogEnd, Tenure};
 use covenant_codec::record;
 use covenant_journal::{
     ArchiveReader, Damaged, Envelope, Head, Journal, Opened, Options, Replay, Replayed, StartReport,
@@ -31,6 +31,7 @@ const QUARANTINE_PIECE_BYTES: usize = 32 * 1024;
 pub(crate) struct Recovered {
     pub(crate) journal: Journal,
     pub(crate) leadership: Option<Arc<Tenure>>,
+    pub(crate) end: LogEnd,
     pub(crate) machine: Coordinator,
     /// The effects of the machine's start.
     pub(crate) effects: Vec<Effect>,
@@ -78,7 +79,7 @@ pub(crate) fn options(config: &Config, crash: &Crash) -> Options {
     }
 }
 
-fn open(config: &Config, crash: &Crash, leadership: Option<Arc<Tenure>>) -> Result<Opened, Error> {
+pub(crate) fn open(config: &Config, crash: &Crash, leadership: Option<Arc<Tenure>>) -> Result<Opened, Error> {
     let mut options = options(config, crash);
     let Some(leadership) = leadership else {
         return Ok(Journal::open(&config.data_dir, options)?);
@@ -104,6 +105,7 @@ pub(crate) fn recover(
 ) -> Result<Recovered, Error> {
     let opened = open(config, crash, leadership.clone())?;
     let last = opened.journal.next_lsn() - 1;
+    let end = LogEnd::open(leadership.clone(), &config.data_dir, last)?;
     let readers = (opened.archive, opened.journal.sagas());
     let warm = warm.and_then(|warm| warm.follow(readers.clone()).ok());
     let Indexes {
@@ -114,13 +116,12 @@ pub(crate) fn recover(
     let checkpoint = opened.replay.checkpoint_lsn();
     // Read both clocks together: the machine computes timelines from this wall time plus the monotonic time elapsed.
     let started = Instant::now();
-    let has_lost = leadership.as_ref().is_some_and(|it| it.has_lost_its_end());
     let identity = Identity {
         new_lineage: Lineage(random()?),
         bits: random()? as u64,
         started: unix_millis(),
         archived,
-        tail_lost: (opened.lost_tail.map(|lost| lost.forced)).or(has_lost.then_some(last)),
+        tail_lost: opened.lost_tail.map(|lost| lost.forced),
         quarantined: archive.corrupt_items().shown().cloned().collect(),
     };
     // Stream the records, so that a log of millions is never in memory as a whole.
@@ -141,6 +142,7 @@ pub(crate) fn recover(
     Ok(Recovered {
         journal: opened.journal,
         leadership,
+        end,
         machine,
         effects,
         started,

@@ -98,7 +98,7 @@ impl Tester {
 
     /// Leaves out the checks of the server and its catalogs, which take most of the time and are the same from every host.
     async fn test_briefly(&self) -> Result<Option<Lineage>, Error> {
-        let mut connection = self.database.connect_as_is().await?;
+        let mut connection = self.database.connect().await?;
         let read = async {
             connection.check_may_write().await?;
             tables::describe(&mut connection).await

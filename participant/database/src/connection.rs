@@ -169,6 +169,22 @@ impl Connection {
         }
     }
 
+    /// Fails while a write that an agent has given up still waits for a standby. No timeout ends that wait, so each
+    /// further write would take another of the server's connections.
+    pub(crate) async fn check_no_write_waits(&mut self) -> Result<(), Error> {
+        let waiting = format!(
+            "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND datname = current_database() \
+             AND usename = session_user AND application_name = current_setting('application_name') \
+             AND query_start < clock_timestamp() - interval '{} s' LIMIT 1",
+            ANSWER_TIMEOUT.as_secs() - 1
+        );
+        if matches!(self, Self::Postgres(_)) && !self.rows(&waiting).await?.is_empty() {
+            let why = "an earlier write still waits for a synchronous standby; look at pg_stat_replication";
+            return Err(Error::Unavailable(why.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Fails unless the login may write the agent's tables. In MySQL and MariaDB, opening has checked that.
     pub(crate) async fn check_may_write(&mut self) -> Result<(), Error> {
         match self {

@@ -207,14 +207,6 @@ impl Database {
         }
     }
 
-    /// Opens a connection for one short statement, without the agent's settings.
-    pub(crate) async fn connect_as_is(&self) -> Result<Connection, Error> {
-        match &self.kind {
-            Kind::Postgres(server) => in_time(server.connect_as_is()).await.map(Connection::postgres),
-            Kind::MySql(_) => self.connect().await,
-        }
-    }
-
     /// Opens a further connection.
     pub(crate) async fn connect(&self) -> Result<Connection, Error> {
         match &self.kind {

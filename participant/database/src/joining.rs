@@ -197,6 +197,7 @@ impl Steps<Error> for Servers<'_> {
         let Some(connection) = &mut self.connection else {
             return Ok(None);
         };
+        connection.check_no_write_waits().await?;
         (*self.server, self.identity) = tables::describe(connection).await?;
         Ok(Some(self.identity))
     }

@@ -62,6 +62,7 @@ mod state;
 mod supervisor;
 mod tables;
 mod triggers;
+mod visit;
 mod waits;
 
 pub use access::Tester;
@@ -72,3 +73,4 @@ pub use error::Error;
 pub use problem::{Checked, Problem};
 pub use state::State;
 pub use supervisor::Handle;
+pub use visit::{try_visit, visit};

@@ -1,12 +1,21 @@
 //! Reads how far a server has written its write-ahead log or its binary log.
 
+use covenant_rules::UnixMillis;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
 use crate::connection::Connection;
+use crate::tables::read_time;
 
 /// A commit without `synchronous_commit` is visible before it is written, so only the place of insertion is behind it.
-const POSTGRES: &str = "SELECT pg_walfile_name(at), at FROM pg_current_wal_insert_lsn() AS at";
+/// Aurora refuses these functions. The block catches that, because an error would end a quiet point's transaction.
+const POSTGRES: &str = "DO $$ BEGIN PERFORM set_config('covenant.position', pg_walfile_name(at) || ' ' || at, true) \
+    FROM pg_current_wal_insert_lsn() AS at; EXCEPTION WHEN object_not_in_prerequisite_state OR feature_not_supported THEN END $$; \
+    SELECT unnest(string_to_array(current_setting('covenant.position', true), ' '))";
+
+/// Both give whole milliseconds of the clock that dates commits.
+const POSTGRES_NOW: &str = "SELECT floor(extract(epoch FROM clock_timestamp()) * 1000)::int8";
+const MYSQL_NOW: &str = "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000";
 
 /// MySQL 8.4 knows only the first, and MariaDB only the others. The last needs no right.
 const MYSQL: [&str; 3] = [
@@ -17,7 +26,7 @@ const MYSQL: [&str; 3] = [
 
 const GTIDS: &str = "SELECT /*M! @@gtid_binlog_pos */ /*!80000 @@global.gtid_executed */";
 
-/// A place in a server's log. Its fields are `None` without a binary log, and if MySQL's login may not see it.
+/// A place in a server's log. Its fields are `None` without a binary log, on Aurora, and if MySQL's login may not see it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Position {
@@ -27,6 +36,11 @@ pub struct Position {
     pub position: Option<String>,
     /// The GTIDs of MySQL or MariaDB.
     pub gtids: Option<String>,
+}
+
+/// The server's clock, by which it can be recovered to a time.
+pub(crate) async fn now(connection: &mut Connection) -> Result<UnixMillis, Error> {
+    read_time(connection, connection.either(POSTGRES_NOW, MYSQL_NOW)).await
 }
 
 pub(crate) async fn read(connection: &mut Connection) -> Result<Position, Error> {

@@ -180,10 +180,6 @@ impl Server {
         Ok(connection)
     }
 
-    pub(crate) async fn connect_as_is(&self) -> Result<Connection, Error> {
-        Ok(self.wrap(self.connector.connect_as_is().await?))
-    }
-
     pub(crate) async fn connect_to_read(&self) -> Result<Connection, Error> {
         Ok(self.wrap(self.connector.connect_to_read().await?))
     }

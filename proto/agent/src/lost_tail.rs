@@ -54,6 +54,12 @@ impl LostTail {
         self.unexplained.remove(name);
     }
 
+    /// The log has been unchecked since it ended at `doubted`, and now ends at `last`. No participant was told of the records
+    /// between them, so they count as this start's (H13).
+    pub fn begin_at(&mut self, doubted: Lsn, last: Lsn) {
+        self.appended = Some((doubted, last));
+    }
+
     /// Notes any record that the coordinator has appended.
     pub fn note_append(&mut self, lsn: Lsn) {
         self.appended.get_or_insert((lsn - 1, lsn)).1 = lsn;

@@ -178,6 +178,15 @@ impl Losses {
             .map(|(_, one)| one)
     }
 
+    /// The unsettled entry for which this branch's proof may be the only evidence outside the log. A time range lists
+    /// only some of its transactions.
+    #[must_use]
+    pub fn needing_proof(&self, branch: &BranchId) -> Option<&Loss> {
+        let ids = [branch.transaction_id.to_string(), Kind::behind(branch.log).id()];
+        let mut entries = ids.into_iter().flat_map(|id| self.with_id(id));
+        entries.find(|one| !one.settled)?.loss.as_ref()
+    }
+
     /// What may be done with a prepared branch. One that reappears after its loss was settled is left to an operator,
     /// because committing it would repeat the correction.
     #[must_use]

@@ -36,6 +36,8 @@ const REJOIN_MS: Millis = 10_000;
 pub trait Archive {
     /// The first attempt of this log that is not below the mark.
     fn first_attempt(&self, log: Lineage, mark: Floor) -> Option<Xid>;
+    /// When this attempt was decided, if it has it.
+    fn decided(&self, xid: Xid) -> Option<UnixMillis>;
     /// Whether it has this transaction, and can read it.
     fn has(&self, id: &TransactionId) -> bool;
     /// Whether any outcome has expired.
@@ -69,17 +71,25 @@ impl Facts<'_> {
         (self.holder(name)).is_some_and(|lineage| self.machine.is_joined(name, lineage))
     }
 
-    /// The place of the log's first attempt that is not below the mark.
-    fn first_attempt(&self, log: Lineage, mark: Floor) -> Option<Floor> {
+    /// The log's first attempt that is not below the mark.
+    fn first_attempt(&self, log: Lineage, mark: Floor) -> Option<Xid> {
         let open = self.machine.durable_state().open.range(Bound::Unbounded);
         let open = open
             .map(|(xid, _)| xid)
             .filter(|xid| xid.lineage == log && !xid.is_below(mark));
-        let place = |xid: Xid| Floor {
-            counter: xid.incarnation.counter,
-            seq: xid.seq,
+        let all = open.chain(self.archive.first_attempt(log, mark));
+        all.min_by_key(|xid| Floor::above(*xid))
+    }
+
+    /// Whether the log has the attempt at this place that was decided at this time. A log that has gone back gives the
+    /// places of its lost end to other attempts.
+    fn has_commit(&self, log: Lineage, place: Floor, decided: UnixMillis) -> bool {
+        let is_there = |xid: &Xid| (xid.incarnation.counter, xid.seq) == (place.counter, place.seq);
+        let time = |xid| match self.machine.durable_state().open.get(&xid) {
+            Some(open) => Some(open.outcome.decided),
+            None => self.archive.decided(xid),
         };
-        open.chain(self.archive.first_attempt(log, mark)).map(place).min()
+        self.first_attempt(log, place).filter(is_there).and_then(time) == Some(decided)
     }
 }
 
@@ -283,7 +293,7 @@ impl LossMachine {
             has_attempt: &|log, mark| facts.first_attempt(log, mark).is_some(),
             has_transaction: &|id| facts.machine.find_view(id).is_some() || facts.archive.has(id),
         };
-        let has_commit = |log, place| facts.first_attempt(log, place) == Some(place);
+        let has_commit = |log, place, decided| facts.has_commit(log, place, decided);
         let (logs, compared) = (&self.other_logs, &mut self.compared);
         Some(logs.plan_after(facts.losses, &own, &has_commit, reporter, compared))
     }

@@ -274,16 +274,17 @@ impl OtherLogs {
     /// attempt for known if the own log has that one or a later one.
     #[must_use]
     pub fn plan(&self, losses: &Losses, own: &OwnLog<'_>) -> Vec<LossRecord> {
-        self.plan_after(losses, own, own.has_attempt, None, &mut Compared::default())
+        let has_commit = |log, place, _| (own.has_attempt)(log, place);
+        self.plan_after(losses, own, &has_commit, None, &mut Compared::default())
     }
 
-    /// As [`OtherLogs::plan`]. `has_commit` says whether the own log has exactly this attempt. With a `reporter`, only
+    /// As [`OtherLogs::plan`]. `has_commit` says whether the own log has exactly this attempt, decided at this time. With a `reporter`, only
     /// the pairs that its report can have changed since `compared` are compared again.
     pub(crate) fn plan_after(
         &self,
         losses: &Losses,
         own: &OwnLog<'_>,
-        has_commit: &dyn Fn(Lineage, Floor) -> bool,
+        has_commit: &dyn Fn(Lineage, Floor, UnixMillis) -> bool,
         reporter: Option<Reporter<'_>>,
         compared: &mut Compared,
     ) -> Vec<LossRecord> {

@@ -7,6 +7,7 @@ pub mod databases;
 pub mod in_doubt;
 pub mod orders;
 pub mod participant_client;
+pub mod procedure;
 pub mod search;
 pub mod states;
 pub mod view;

@@ -151,7 +151,7 @@ impl Backup<'_> {
         let sources = databases
             .iter()
             .map(|(name, one)| Source::connect(name, one, self.left_out));
-        let mut sources = try_join_all(sources).await?;
+        let mut sources = covenant_database::try_visit(sources).await?;
         let open = async |stamps: Vec<Stamp>| {
             let until = tokio::time::Instant::now() + holder.max_hold;
             // The log comes first, so the dumps have the effect of every answer and acknowledgement in it (N8).

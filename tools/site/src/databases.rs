@@ -7,7 +7,6 @@ use covenant_database::{Database, Error, snapshot};
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::progress::Progress;
 use covenant_rules::Name;
-use futures_util::future::try_join_all;
 
 /// How many transactions or schemas of one database a message names.
 pub(crate) const MAX_NAMED: usize = 10;
@@ -70,7 +69,7 @@ pub async fn begin_quiet(
     }
     let named = names.iter().map(|name| Ok((*name, databases.get(name)?)));
     let (named, progress) = (named.collect::<Result<Vec<_>, Failure>>()?, Progress::default());
-    try_join_all(named.iter().map(|(name, database)| refuse_pooler(name, database))).await?;
+    covenant_database::try_visit(named.iter().map(|(name, database)| refuse_pooler(name, database))).await?;
     progress.show("waiting for the prepared branches to end");
     Quiet::begin(named, patience).await.map_err(not_quiet)
 }

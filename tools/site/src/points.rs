@@ -12,7 +12,7 @@ use covenant_kit::parse::time_text;
 use covenant_kit::table::{Table, column};
 use covenant_proto::v1::{BackupResponse, Stamp};
 use covenant_rules::{Lineage, UnixMillis};
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::{Notify, watch};
@@ -72,7 +72,7 @@ pub(crate) async fn record(
             barriers,
         })
     };
-    let mut all = try_join_all(databases.iter().map(open)).await?;
+    let mut all = covenant_database::try_visit(databases.iter().map(open)).await?;
     for Source { name, marker, .. } in &all {
         (marker.warning.iter()).for_each(|problem| say(&format!("warning: {name}: {problem}")));
     }
@@ -139,12 +139,13 @@ impl AtPoint {
             column("RESTORE POINT", "restore_point"),
             column("FILE", "file"),
             column("POSITION", "position"),
+            column("GTIDS", "gtids"),
             column("TIME", "time"),
         ];
         let row = |one: &Self| {
             let place = &one.point.position;
             json!({"name": one.name, "restore_point": one.point.restore_point, "file": place.file,
-                "position": place.position, "time": one.time})
+                "position": place.position, "gtids": place.gtids, "time": one.time})
         };
         Table::of(&columns, all.iter().map(row), wide)
     }
@@ -156,6 +157,7 @@ impl AtPoint {
             (point.restore_point.as_ref()).map(|name| format!("the restore point {name}")),
             (place.position.as_ref().zip(place.file.as_ref()))
                 .map(|(position, file)| format!("the position {position} in {file}")),
+            (place.gtids.as_ref()).map(|gtids| format!("the GTIDs {gtids}")),
             Some(format!("the time {}", self.time)),
         ];
         Vec::from_iter(all.into_iter().flatten()).join(" or ")

@@ -14,12 +14,11 @@ use tokio::runtime::Handle;
 use crate::etcd::Etcd;
 use crate::postgres::Postgres;
 use crate::store::{self, Fold, Request};
-use crate::{Error, Settings};
-use state::Start;
+use crate::{Error, Identities, Settings};
 pub(crate) use state::{
-    Closure, Cursor, Folded, Owner, Presence, REWRITING, State, UNFINISHED, Unchecked, WENT_BACK, json,
-    moved_to,
+    Closure, Cursor, Folded, Owner, Presence, State, Unchecked, WENT_BACK, json, moved_to,
 };
+use state::{DATABASES, Start, UNFINISHED};
 
 /// How much of the log one read asks for.
 pub(crate) const READ_BYTES: u64 = 1 << 20;
@@ -55,6 +54,25 @@ impl Request {
     fn delete(mut self, name: &str) -> Self {
         self.changes.push((name.to_owned(), None));
         self
+    }
+
+    fn doubting(self, unchecked: Option<Unchecked>) -> Self {
+        (unchecked.iter()).fold(self, |it, value| it.put("state:unchecked", value))
+    }
+
+    /// For the steps that replace a log that has gone back. `uploaded` is how far the last step has come.
+    fn rewriting(seen: &State, uploaded: Option<Cursor>) -> Self {
+        let request = Self {
+            at: seen.place.clone(),
+            ..Self::default()
+        };
+        let request = request
+            .is("state:closed", &seen.closed)
+            .is("state:head", &seen.head);
+        match uploaded {
+            Some(cursor) => request.is("state:rewrite", &cursor),
+            None => request.without("state:rewrite"),
+        }
     }
 
     fn with_members(mut self) -> Self {
@@ -179,12 +197,7 @@ impl Log {
         unchecked: Option<Unchecked>,
     ) -> Result<State, Error> {
         let request = Request::if_unchanged(seen, end).put("state:owner", owner);
-        self.run(
-            unchecked
-                .iter()
-                .fold(request, |it, value| it.put("state:unchecked", value)),
-        )
-        .await
+        self.run(request.doubting(unchecked)).await
     }
 
     /// H13: replaces what is unchecked about the log's end.
@@ -290,67 +303,75 @@ impl Log {
             .await
     }
 
-    /// Adds a batch to a log that is closed for this reason.
-    pub(crate) async fn append_copy(
-        &self,
-        closed: &str,
-        cursors: [Cursor; 2],
-        batch: Bytes,
-    ) -> Result<State, Error> {
-        self.run(
-            Request::default()
-                .is("state:closed", &closed)
-                .appending(cursors, batch),
-        )
-        .await
+    pub(crate) async fn append_copy(&self, cursors: [Cursor; 2], batch: Bytes) -> Result<State, Error> {
+        let request = Request::default().is("state:closed", &UNFINISHED);
+        self.run(request.appending(cursors, batch)).await
     }
 
     /// Opens the log at `end`. Either all batches were `uploaded` or none.
-    pub(crate) async fn finish_copy(&self, uploaded: Cursor, end: Cursor) -> Result<State, Error> {
+    pub(crate) async fn finish_copy(
+        &self,
+        uploaded: Cursor,
+        end: Cursor,
+        unchecked: Option<Unchecked>,
+    ) -> Result<State, Error> {
         let request = Request::default()
             .is("state:closed", &UNFINISHED)
             .is("state:head", &uploaded);
         let request = request
             .put("state:head", &end)
             .put("state:start", &Start::at(end.offset - uploaded.offset, None));
-        self.run(request.delete("state:closed")).await
+        self.run(request.doubting(unchecked).delete("state:closed")).await
     }
 
-    /// H14: empties a log that has gone back, and lets it begin again at this cursor.
+    /// H14: begins a second log at this cursor, beyond the one that has gone back. That one stays as it is.
     pub(crate) async fn begin_rewrite(&self, seen: &State, beginning: Cursor) -> Result<State, Error> {
+        self.run(Request::rewriting(seen, seen.rewrite).put("state:rewrite", &beginning))
+            .await
+    }
+
+    pub(crate) async fn append_rewrite(
+        &self,
+        seen: &State,
+        [end, next]: [Cursor; 2],
+        batch: Bytes,
+    ) -> Result<State, Error> {
+        let request = Request {
+            batch: Some((end.offset, batch)),
+            ..Request::rewriting(seen, Some(end))
+        };
+        self.run(request.put("state:rewrite", &next)).await
+    }
+
+    /// Lets the second log, which lies between these cursors, take the place of the first.
+    pub(crate) async fn finish_rewrite(
+        &self,
+        seen: &State,
+        [beginning, end]: [Cursor; 2],
+        released: &Owner,
+        unchecked: Unchecked,
+    ) -> Result<State, Error> {
         let folded = Folded {
             digest: beginning.digest,
-            whole_at: 0,
+            whole_at: end.offset,
             format: 0,
         };
         let request = Request {
-            at: seen.place.clone(),
             clears: true,
-            ..Request::default()
+            ..Request::rewriting(seen, Some(end))
         };
         let request = request
-            .is("state:closed", &seen.closed)
-            .is("state:head", &seen.head);
-        let request = request.put("state:start", &Start::at(beginning.offset, Some(folded)));
-        let request = request
-            .put("state:head", &beginning)
-            .put("state:closed", &REWRITING);
-        self.run(request).await
+            .put("state:start", &Start::at(beginning.offset, Some(folded)))
+            .put("state:head", &end)
+            .put("state:owner", released)
+            .doubting(Some(unchecked));
+        self.run(request.delete("state:rewrite").delete("state:closed"))
+            .await
     }
 
-    pub(crate) async fn finish_rewrite(
-        &self,
-        end: Cursor,
-        released: &Owner,
-        unchecked: &Unchecked,
-    ) -> Result<State, Error> {
-        let request = Request::default()
-            .is("state:closed", &REWRITING)
-            .is("state:head", &end);
-        let request = request
-            .put("state:owner", released)
-            .put("state:unchecked", unchecked);
-        self.run(request.delete("state:closed")).await
+    /// H10: replaces the list of the log's databases.
+    pub(crate) async fn set_databases(&self, databases: &Identities) -> Result<State, Error> {
+        self.run(Request::default().put(DATABASES, databases)).await
     }
 
     pub(crate) async fn announce(&self, presence: &Presence) -> Result<State, Error> {

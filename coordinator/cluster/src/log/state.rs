@@ -8,9 +8,11 @@
 //! | `state:idle` | nothing; while this key is newer than the owner's, the owner's heartbeat is its [`Pulse`] |
 //! | `state:doubt` | nothing; while this key is newer than the owner's, a standby believes that the owner has died |
 //! | `state:closed` | why nobody may serve; usually absent |
-//! | `state:unchecked` | an [`Unchecked`]; usually absent, and always on etcd |
+//! | `state:unchecked` | an [`Unchecked`]; usually absent |
+//! | `state:rewrite` | the end of the batches that are to replace a log that has gone back, a [`Cursor`] |
 //! | `state:synchronous` | whether PostgreSQL had synchronous standbys at the last write |
 //! | `member:ADDRESS` | a [`Presence`] |
+//! | `member:databases` | the [`Identities`] of the databases that the log works with |
 //! | `batch:OFFSET` | an `ImageChanges` |
 
 use std::path::Path;
@@ -22,7 +24,7 @@ use sha2::{Digest, Sha256};
 
 use crate::pulse::Pulse;
 use crate::store::{Answer, Change, Place};
-use crate::{Databases, Error};
+use crate::{Databases, Error, Identities};
 
 /// Why a log is closed. The store has only a sentence for operators, which requests and other versions compare. So these
 /// sentences must never be reworded, and only [`State::closure`] and [`State::has_moved_to`] may look into them.
@@ -32,22 +34,24 @@ pub(crate) enum Closure {
     Unfinished,
     /// PostgreSQL has lost decisions, and an operator must let a replica take the log's place.
     WentBack,
-    /// After that command, the replica is being written into the store.
+    /// After that command, 0.1.6 has emptied the log, and has not finished writing the replica into it.
     Rewriting,
     /// It was moved out, or etcd has lost data. It never opens again.
     Final,
 }
 
-pub(crate) const UNFINISHED: &str = "`covenant log copy` into it has not finished; run that command again";
+pub(super) const UNFINISHED: &str = "`covenant log copy` into it has not finished; run that command again";
 /// More words may follow these.
 pub(crate) const WENT_BACK: &str = "the log's database has lost decisions";
-pub(crate) const REWRITING: &str =
-    "the log's database has lost decisions, and `covenant log accept` has not finished";
+const REWRITING: &str = "the log's database has lost decisions, and `covenant log accept` has not finished";
 
 /// How the sentence begins after a move out of the store.
 pub(crate) fn moved_to(directory: &Path) -> String {
     format!("it was moved to the directory {} ", directory.display())
 }
+
+/// It is read with the members, and so is no part of what each append rewrites in PostgreSQL.
+pub(super) const DATABASES: &str = "member:databases";
 
 const FORMAT: u32 = 1;
 
@@ -128,6 +132,9 @@ pub(crate) struct Presence {
     /// `None` if it does not test its databases.
     #[serde(default)]
     pub(crate) databases: Option<Databases>,
+    /// Why it could not open another connection to the log's PostgreSQL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) login_failure: Option<String>,
 }
 
 /// The offset below which batches were deleted.
@@ -167,6 +174,9 @@ pub(crate) struct Unchecked {
     pub(crate) has_lost: bool,
     /// An operator's acceptance, which may not be in the audit log yet.
     pub(crate) audit: Option<Vec<u8>>,
+    /// The journal's last position when the doubt began. No participant is told a position while it lasts.
+    #[serde(default)]
+    pub(crate) end: Option<u64>,
 }
 
 /// The log at one moment.
@@ -183,6 +193,7 @@ pub(crate) struct State {
     pub(crate) started: String,
     pub(crate) is_synchronous: bool,
     pub(crate) unchecked: Option<Unchecked>,
+    pub(crate) rewrite: Option<Cursor>,
     pub(crate) owner: Option<Owner>,
     pub(crate) owner_revision: i64,
     pub(crate) idle_revision: i64,
@@ -190,6 +201,8 @@ pub(crate) struct State {
     pub(crate) closed: Option<String>,
     /// The members, each with the revision of its key. Only a full read and a heartbeat fill this.
     pub(crate) members: Vec<(Presence, i64)>,
+    /// It is read with the members.
+    pub(crate) databases: Identities,
     /// Only a full read fills it.
     pub(crate) batches: Vec<Bytes>,
 }
@@ -283,6 +296,8 @@ impl TryFrom<Answer> for State {
                 "state:doubt" => state.doubt_revision = *revision,
                 "state:closed" => state.closed = Some(parse(name, value)?),
                 "state:unchecked" => state.unchecked = Some(parse(name, value)?),
+                "state:rewrite" => state.rewrite = Some(parse(name, value)?),
+                DATABASES => state.databases = parse(name, value)?,
                 "state:synchronous" => state.is_synchronous = parse(name, value)?,
                 "state:start" => match parse::<Start>(name, value)? {
                     start if start.format == FORMAT => {

@@ -37,6 +37,8 @@ pub struct Tenure {
     pub(crate) is_full: AtomicBool,
     unchecked: Mutex<Option<Unchecked>>,
     began_unchecked: bool,
+    /// [`Unchecked::end`], for as long as the store has it.
+    doubted_end: Mutex<Option<u64>>,
     format: AtomicU32,
     pending: Mutex<Pending>,
     reads_begun: AtomicU64,
@@ -67,6 +69,7 @@ impl Tenure {
             is_full: AtomicBool::new(false),
             began_unchecked: unchecked.is_some(),
             unchecked: unchecked.into(),
+            doubted_end: Mutex::default(),
             format: member.replica.image.format().into(),
             pending: Mutex::new(Pending {
                 after: end,
@@ -145,39 +148,59 @@ impl Tenure {
         })
     }
 
-    /// H13: whether no running process vouches for the log's end, so that the databases must be asked about it.
-    pub fn is_unchecked(&self) -> bool {
+    pub(crate) fn unchecked(&self) -> Option<Unchecked> {
+        lock(&self.unchecked).clone()
+    }
+
+    pub(crate) fn is_unchecked(&self) -> bool {
         lock(&self.unchecked).is_some()
     }
 
-    /// H14: whether the log's end is known to be lost.
-    pub fn has_lost_its_end(&self) -> bool {
-        lock(&self.unchecked).as_ref().is_some_and(|one| one.has_lost)
+    pub(crate) fn doubted_end(&self) -> Option<u64> {
+        *lock(&self.doubted_end)
     }
 
-    /// Ends both of these, also for the successors. Until the store has it, they would only check again.
-    pub fn mark_checked(self: &Arc<Self>) {
+    /// Ends the doubt, also for the successors. Until the store has it, they would only check again.
+    pub(crate) fn mark_checked(self: &Arc<Self>) {
         if lock(&self.unchecked).take().is_some() {
             let this = Arc::clone(self);
             let store = async move {
                 this.insist(|| this.member.log.set_unchecked(&this.owner, None))
-                    .await
+                    .await?;
+                lock(&this.doubted_end).take()
             };
             self.member.log.runtime.spawn(store);
         }
     }
 
+    /// Stores where the journal of an unchecked log ends, unless an earlier end is stored. Blocks.
+    pub(crate) fn note_end(&self, last: u64) {
+        let Some(mut unchecked) = self.unchecked() else {
+            return;
+        };
+        if unchecked.end.is_none_or(|end| end > last) {
+            unchecked.end = Some(last);
+            self.replace_unchecked(unchecked.clone());
+        }
+        *lock(&self.doubted_end) = unchecked.end;
+    }
+
     /// Moves an operator's acceptance from the store to the audit log, before anything is decided. Blocks.
     pub(crate) fn audit_acceptance(&self) -> Result<(), Error> {
-        let Some(mut rest) = lock(&self.unchecked).clone() else {
-            return Ok(());
-        };
-        if let Some(entry) = rest.audit.take() {
+        if let Some(mut rest) = self.unchecked()
+            && let Some(entry) = rest.audit.take()
+        {
             audit_once(self, &entry, &entry)?;
-            self.member
-                .wait(self.insist(|| self.member.log.set_unchecked(&self.owner, Some(&rest))));
+            self.replace_unchecked(rest);
         }
         Ok(())
+    }
+
+    /// If the store does not take it, the leadership has ended.
+    fn replace_unchecked(&self, unchecked: Unchecked) {
+        let store = || self.member.log.set_unchecked(&self.owner, Some(&unchecked));
+        self.member.wait(self.insist(store));
+        *lock(&self.unchecked) = Some(unchecked);
     }
 
     /// Releases the log, so that no standby waits for the lease. `successor` is an address, or empty for any member.

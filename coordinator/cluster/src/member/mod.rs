@@ -2,7 +2,7 @@
 
 mod leadership;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -57,6 +57,8 @@ pub struct Member {
     /// The code and message of each problem with the store that needs an operator.
     pub(crate) store_problems: Mutex<Vec<(&'static str, String)>>,
     pub(crate) witness: Mutex<Witness>,
+    /// The names that an operator has retired, until they are off the store's list of databases.
+    pub(crate) retired: Mutex<BTreeSet<String>>,
     /// Wakes the task that announces it.
     pub(crate) changed: tokio::sync::Notify,
     /// Its latest attempt to take the log: the token, and the leadership if it succeeded.
@@ -99,6 +101,7 @@ impl Member {
             space: Mutex::default(),
             store_problems: Mutex::default(),
             witness: Mutex::default(),
+            retired: Mutex::default(),
             changed: tokio::sync::Notify::new(),
             attempt: Mutex::default(),
             problems: Mutex::default(),
@@ -148,7 +151,22 @@ impl Member {
 
     /// The code and message of each problem with the store, such as its size.
     pub fn etcd_problems(&self) -> Vec<(&'static str, String)> {
-        lock(&self.store_problems).clone()
+        let own = lock(&self.presence).clone();
+        let (mut problems, view) = (lock(&self.store_problems).clone(), lock(&self.view));
+        for one in view
+            .live_beside(&self.address)
+            .map(|seen| &seen.presence)
+            .chain([&own])
+        {
+            problems.extend(one.login_failure.iter().map(|why| {
+                let why = format!(
+                    "{} cannot log in to the log's database again, and stops working when its connections end: {why}",
+                    one.name
+                );
+                ("LOG_LOGIN_FAILS", why)
+            }));
+        }
+        problems
     }
 
     /// Whether the log is in PostgreSQL.

@@ -16,10 +16,11 @@ const MISSING_RIGHT: &str = "SELECT CASE WHEN to_regnamespace('covenant_log') IS
     THEN format('CREATE SCHEMA covenant_log AUTHORIZATION %I', current_user) END \
     WHEN NOT has_schema_privilege('covenant_log', 'CREATE') THEN format('ALTER SCHEMA covenant_log OWNER TO %I', current_user) END";
 
-/// Any login may count the standbys, although it sees no details.
+/// Any login sees the names of the standbys, and no details. Programs that only take backups cannot be promoted.
 const ASYNCHRONOUS: &str = "SELECT 1 WHERE current_setting('synchronous_standby_names') = '' AND (\
-    EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'physical') OR EXISTS (SELECT FROM pg_stat_replication \
-    WHERE pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active_pid IS NOT NULL)))";
+    EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'physical' AND active_pid IS NULL) OR EXISTS (\
+    SELECT FROM pg_stat_replication JOIN pg_stat_activity a USING (pid) WHERE a.datid IS NULL \
+    AND a.application_name !~ '^(pg_basebackup|pg_receivewal|barman_.*)$'))";
 
 const SIZES: &str = "SELECT unnest(ARRAY[coalesce(sum(pg_total_relation_size(oid)), 0), \
     coalesce(max(pg_stat_get_dead_tuples(oid)) FILTER (WHERE relname = 'document'), 0)]) \
@@ -44,8 +45,19 @@ impl Postgres {
         }
     }
 
-    /// Fails unless this login could create the log's tables.
+    /// Fails if a failover could lose commits, unless the operator has accepted that.
+    pub(crate) async fn check_standbys(&self) -> Result<(), Error> {
+        if self.0.allows_async || self.texts(ASYNCHRONOUS).await?.is_empty() {
+            return Ok(());
+        }
+        let why = "the log's PostgreSQL has only asynchronous standbys, so a failover can lose decisions and split \
+            transactions. Set synchronous_standby_names there, or accept that with cluster.allow_async_standbys = true";
+        Err(Error::Settings(why.to_owned()))
+    }
+
+    /// Fails unless this login could create the log's tables, and the server is fit for a new log.
     pub(crate) async fn check_may_create(&self) -> Result<(), Error> {
+        self.check_standbys().await?;
         self.texts(MISSING_RIGHT).await?.pop().map_or(Ok(()), |way| {
             let why =
                 format!("this login cannot create the log's tables; run as the database's owner: {way}");
@@ -54,9 +66,7 @@ impl Postgres {
     }
 
     /// What is unwise about the setup, although nothing is wrong yet.
-    pub(crate) async fn warnings(&self) -> Result<Vec<String>, Error> {
-        let asynchronous = "the log's PostgreSQL has only asynchronous standbys, so a failover can lose decisions and then \
-            needs an operator; set synchronous_standby_names";
+    pub(crate) fn warning(&self) -> Option<String> {
         let is_local = |name: &String| {
             ["/", "localhost:", "127.", "::1:"]
                 .iter()
@@ -64,12 +74,7 @@ impl Postgres {
         };
         let is_open = !self.0.hosts.tls_mode().starts_with("verify") && !self.0.names.iter().all(is_local);
         let unverified = "the log's PostgreSQL is not verified by its certificate; add sslmode=verify-full and sslrootcert to its URL";
-        let all = [
-            (!self.texts(ASYNCHRONOUS).await?.is_empty(), asynchronous),
-            (is_open, unverified),
-        ];
-        let chosen = all.into_iter().filter(|one| one.0);
-        Ok(chosen.map(|one| one.1.to_owned()).collect())
+        is_open.then(|| unverified.to_owned())
     }
 
     /// The size of the log's tables, and the code and message of each problem that needs an operator.
@@ -84,9 +89,11 @@ impl Postgres {
             ("LOG_NOT_VACUUMED", why)
         }));
         // A reload of the server's configuration can change its settings at any time.
-        match self.check_settings().await {
-            Err(Error::Settings(why)) => problems.push(("LOG_UNSAFE", why)),
-            checked => checked?,
+        for checked in [self.check_settings().await, self.check_standbys().await] {
+            match checked {
+                Err(Error::Settings(why)) => problems.push(("LOG_UNSAFE", why)),
+                checked => checked?,
+            }
         }
         Ok((bytes, problems))
     }

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use covenant_postgres_login::error::said;
 use covenant_postgres_login::{Connection, Hosts};
+use futures_util::future::join3;
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_postgres::config::{Config, Host};
 use tokio_postgres::error::SqlState;
@@ -19,7 +21,20 @@ use tokio_postgres::{Row, SimpleQueryMessage};
 use crate::store::{Answer, Request};
 use crate::{Error, Settings, lock};
 
-const SCHEMA: &str = include_str!("schema.sql");
+const SCHEMA: &str = concat!(include_str!("schema.sql"), include_str!("server.sql"));
+
+/// Finds the function of 0.1.6, which fails on Aurora and misses a restore on Neon.
+const OUTDATED: &str = "SELECT 1 FROM pg_proc WHERE oid = to_regprocedure('covenant_log.server()') \
+    AND strpos(prosrc, 'neon.timeline_id') = 0";
+
+/// Deletes some of the batches that lie before the log's start. Only a log that was written again has any (H14).
+const DELETE_REPLACED: &str = "DELETE FROM covenant_log.batch WHERE position = ANY (ARRAY(\
+    SELECT position FROM covenant_log.batch WHERE position < (\
+    SELECT ((entries #>> '{state:start,value}')::jsonb ->> 'offset')::bigint FROM covenant_log.document \
+    WHERE part = 'state' ORDER BY revision DESC LIMIT 1) ORDER BY position LIMIT 200)) RETURNING 1";
+
+/// One for each task of a member. A caller that has stopped waiting still counts until its call ends.
+const MAX_CALLS: usize = 8;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -33,7 +48,8 @@ struct Sessions {
     runtime: &'static Handle,
     hosts: Hosts,
     names: Vec<String>,
-    /// Each of a member's few tasks makes one call at a time, so this needs no limit.
+    allows_async: bool,
+    calls: Arc<Semaphore>,
     idle: Mutex<Vec<Connection>>,
 }
 
@@ -64,6 +80,8 @@ impl Postgres {
             runtime,
             names: hosts.all().iter().map(name).collect(),
             hosts,
+            allows_async: settings.allow_async_standbys,
+            calls: Arc::new(Semaphore::new(MAX_CALLS)),
             idle: Mutex::default(),
         })))
     }
@@ -125,19 +143,54 @@ impl Postgres {
         let page = format!(
             "SELECT key, bytes FROM covenant_log.value WHERE key > $1 ORDER BY key LIMIT {PAGE_VALUES}"
         );
+        let begin = format!(
+            "BEGIN; {}; SET LOCAL idle_in_transaction_session_timeout = '5s'",
+            text::LIMITS
+        );
         self.call(|connection| async move {
-            (
-                connection.query_typed(&page, &[(&key, Type::BYTEA)]).await,
-                connection,
+            let after = [(&key as _, Type::BYTEA)];
+            let (begun, rows, ended) = join3(
+                connection.batch_execute(&begin),
+                connection.query_typed(&page, &after),
+                connection.batch_execute("COMMIT"),
             )
+            .await;
+            (begun.and(ended).and(rows), connection)
         })
         .await
     }
 
+    /// Brings the log's functions up to date. Older coordinators can use the new ones.
+    pub(crate) async fn update_functions(&self) -> Result<(), Error> {
+        if !self.texts(OUTDATED).await?.is_empty()
+            && let Err(error) = self.texts(include_str!("server.sql")).await
+        {
+            tracing::warn!(
+                "the function covenant_log.server() was not updated, which matters on Aurora and Neon: {error}"
+            );
+        }
+        Ok(())
+    }
+
+    /// Deletes some batches of a log that this one has replaced, and returns whether there were any.
+    pub(crate) async fn delete_replaced(&self) -> Result<bool, Error> {
+        Ok(!self.texts(DELETE_REPLACED).await?.is_empty())
+    }
+
+    /// Logs in anew. The open connections outlast a change of the password.
+    pub(crate) async fn test_login(&self) -> Result<(), String> {
+        self.0
+            .hosts
+            .connect()
+            .await
+            .map(drop)
+            .map_err(|why| why.to_string())
+    }
+
     /// The values in the first column of a query.
     async fn texts(&self, query: &'static str) -> Result<Vec<String>, Error> {
-        let ask =
-            move |connection: Connection| async move { (connection.simple_query(query).await, connection) };
+        let query = format!("{}; {query}", text::LIMITS);
+        let ask = |connection: Connection| async move { (connection.simple_query(&query).await, connection) };
         let text = |message| match message {
             SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
             _ => None,
@@ -152,8 +205,10 @@ impl Postgres {
         F: Future<Output = (Result<T, tokio_postgres::Error>, Connection)> + Send,
     {
         let sessions = Arc::clone(&self.0);
+        let turn = Arc::clone(&sessions.calls).acquire_owned().await;
         let call = async move {
             let result = sessions.call(work).await;
+            drop(turn);
             if result.is_err() {
                 // The others may lead to a server that is no longer the primary.
                 lock(&sessions.idle).clear();
@@ -192,7 +247,8 @@ impl Sessions {
         let answer = result.map_err(|error| {
             if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) {
                 self.hosts.try_after(host);
-                return "an earlier commit has not ended; look for the wait event SyncRep in pg_stat_activity".to_owned();
+                return "a lock on its tables is not released; look in pg_stat_activity for its holder, which may be a commit with \
+                    the wait event SyncRep".to_owned();
             }
             said(&error)
         })?;

@@ -1,4 +1,4 @@
--- The coordinator's log, format 1. It runs as one transaction.
+-- The coordinator's log, format 1. It runs as one transaction, together with server.sql.
 SET LOCAL synchronous_commit = on;
 
 -- An administrator may have made the schema for a login that cannot create one.
@@ -29,27 +29,6 @@ ALTER TABLE covenant_log.batch ALTER bytes SET STORAGE EXTERNAL;
 
 -- The journal's values, for all batches that have been deleted.
 CREATE TABLE covenant_log.value (key bytea PRIMARY KEY, bytes bytea NOT NULL) WITH (vacuum_truncate = false);
-
--- Names this copy of the log, as DATABASE/TIMELINE. It fails on a server that is no longer the primary.
-CREATE FUNCTION covenant_log.server() RETURNS text LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    timeline text := '';
-BEGIN
-    IF current_setting('transaction_read_only')::boolean THEN
-        RAISE 'the server is read-only' USING ERRCODE = 'read_only_sql_transaction';
-    END IF;
-    -- A dump adds each table's key after its rows.
-    IF to_regclass('covenant_log.document_pkey') IS NULL OR to_regclass('covenant_log.batch_pkey') IS NULL
-        OR to_regclass('covenant_log.value_pkey') IS NULL THEN
-        RAISE 'the tables of the log are incomplete, as while a dump is loaded';
-    END IF;
-    -- The control file has the timeline only after a checkpoint. Aurora has no WAL files, and keeps its storage.
-    IF to_regproc('pg_catalog.aurora_version') IS NULL THEN
-        timeline := left(pg_walfile_name(pg_current_wal_lsn()), 8);
-    END IF;
-    RETURN format('%s.%s.%s/%s', (pg_control_system()).system_identifier,
-        (SELECT oid FROM pg_database WHERE datname = current_database()), 'covenant_log.document'::regclass::oid, timeline);
-END $$;
 
 -- STABLE makes it read one snapshot. Otherwise the batches could seem to go beyond the head.
 CREATE FUNCTION covenant_log.read(wanted text, batches_from bigint DEFAULT 0, batches_to bigint DEFAULT 0)
@@ -91,6 +70,7 @@ BEGIN
     IF reaches > 0 AND ((stored #>> '{state:head,value}')::jsonb ->> 'offset')::bigint < reaches THEN
         RETURN;
     END IF;
+    -- Only 0.1.6 asks for this.
     IF clears THEN
         TRUNCATE covenant_log.batch, covenant_log.value;
     END IF;

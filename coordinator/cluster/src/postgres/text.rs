@@ -14,27 +14,44 @@ use tokio_postgres::SimpleQueryMessage;
 use crate::Error;
 use crate::store::{Answer, Place, Request};
 
-/// A cancelled wait for a standby shows only as a warning, which the login's settings could suppress. The lock's timeout
-/// is below that of a call, so that no session waits for a client that has given up.
+/// These end a statement no later than its call, so that no session works or waits for a client that has given up.
+pub(super) const LIMITS: &str = "SET LOCAL lock_timeout = '4s'; SET LOCAL statement_timeout = '5s'";
+
+/// A cancelled wait for a standby shows only as a warning, which the login's settings could suppress.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL synchronous_commit = on; \
-    SET LOCAL client_min_messages = warning; SET LOCAL lock_timeout = '4s'";
+    SET LOCAL client_min_messages = warning";
 
 pub(super) fn query(request: &Request) -> String {
     let batches = request.read_batches.clone().unwrap_or_default();
-    let mut query = format!(
+    let read = format!(
         "SELECT * FROM covenant_log.read('state', {}, {})",
         batches.start, batches.end
     );
-    if request.confirms || !request.changes.is_empty() {
-        query = format!(
-            "{BEGIN}; SELECT covenant_log.write({}); {query}; COMMIT",
-            arguments(request)
+    let members = "SELECT * FROM covenant_log.read('members') WHERE kind = 'keys'";
+    if !request.confirms && request.changes.is_empty() {
+        return format!(
+            "{LIMITS}; {read}; {}",
+            if request.read_members { members } else { "" }
         );
     }
+    let (arguments, clear) = (arguments(request), clear(request).unwrap_or_default());
+    let mut query =
+        format!("{BEGIN}; {LIMITS}; SELECT covenant_log.write({arguments}); {clear}{read}; COMMIT");
     if request.read_members {
-        query += "; SELECT * FROM covenant_log.read('members') WHERE kind = 'keys'";
+        query += &format!("; {LIMITS}; {members}");
     }
     query
+}
+
+/// Deletes the folded values if the log has the request's start. A repeat does no harm, because a fold moves the start.
+fn clear(request: &Request) -> Option<String> {
+    let mut changes = request.changes.iter().filter(|_| request.clears);
+    let start = changes.find(|(name, _)| name == "state:start")?.1.as_ref()?;
+    Some(format!(
+        "DO $$ BEGIN IF (SELECT entries #>> '{{state:start,value}}' FROM covenant_log.document WHERE part = 'state' \
+         ORDER BY revision DESC LIMIT 1) = {} THEN TRUNCATE covenant_log.value; END IF; END $$; ",
+        literal(&ascii(start))
+    ))
 }
 
 fn arguments(request: &Request) -> String {
@@ -66,7 +83,6 @@ fn arguments(request: &Request) -> String {
     ];
     let server = |at: &Place| literal(&format!("{}/{}", at.database, at.timeline));
     all.extend(request.at.iter().map(|at| format!("at_server => {}", server(at))));
-    all.extend(request.clears.then(|| "clears => true".to_owned()));
     if let Some((offset, batch)) = &request.batch {
         all.push(format!("batch_at => {offset}, new_batch => {}", bytea(batch)));
     }

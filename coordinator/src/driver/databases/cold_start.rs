@@ -1,15 +1,33 @@
 //! Refuses the requests that must wait during a cold start, and compares the databases' proofs with the log (H13).
 
-use covenant_agent::{BranchId, Undecided, Verdict};
+use covenant_agent::{BranchId, Undecided, Verdict, xa};
 use covenant_rules::coordinator::Execute;
-use covenant_rules::{Name, TransactionId, UnixMillis};
+use covenant_rules::{Floor, Lsn, Name, TransactionId, UnixMillis};
 use covenant_saga::Ask;
 use tonic::{Code, Status};
 
+use crate::clock::unix_millis;
 use crate::driver::Driver;
 use crate::refusal;
 
 impl Driver {
+    /// The low-water mark and the position that this participant may store.
+    pub(crate) fn progress_for(&self, name: &Name) -> (Floor, Lsn) {
+        let low_water = || self.feed.losses.low_water(&self.machine, name, unix_millis);
+        match self.cold_start.end.doubted() {
+            None => (low_water(), self.machine.position()),
+            Some(_) if self.cold_start.is_agent(name) => (Floor::default(), 0),
+            Some(_) => (low_water(), 0),
+        }
+    }
+
+    /// Whether this name is known to be a database's, even if its agent has not joined this start.
+    pub(crate) fn is_database(&self, name: &Name) -> bool {
+        let agents = &self.databases.agents;
+        let has_agent = agents.report(name).is_some() && !self.machine.is_resource(name);
+        has_agent || agents.used.contains(name) || self.cold_start.own_databases().any(|own| own == *name)
+    }
+
     /// Fails if an abort would fence an id that the log may have lost.
     pub(crate) fn check_may_abort(
         &mut self,
@@ -27,13 +45,14 @@ impl Driver {
     }
 
     /// Fails if this may be the repeat of a transaction that the log has lost. Without the vote of a database that is
-    /// away, it would abort.
+    /// away, it would abort. A new id repeats one if it has the same key.
     pub(crate) fn check_may_run(&mut self, execute: &Execute) -> Result<(), Status> {
         let is_unasked = |(name, _): &(Name, _)| {
             self.roster().identity(name).is_some() && !self.cold_start.has_asked(name)
         };
+        let has_key = |(_, operation): &(Name, std::sync::Arc<[u8]>)| xa::read_key(operation).is_some();
         if self.cold_start.is_unchecked()
-            && execute.created <= self.clock.started_at
+            && (execute.created <= self.clock.started_at || execute.branches.iter().any(has_key))
             && execute.branches.iter().any(is_unasked)
             && self.retained(&execute.transaction_id)?.is_none()
         {

@@ -19,6 +19,10 @@ impl Archive for OutcomeArchive {
         self.attempts(log, mark, None).next()
     }
 
+    fn decided(&self, xid: Xid) -> Option<covenant_rules::UnixMillis> {
+        Some(self.by_xid(xid).ok()?.outcome?.decided)
+    }
+
     fn has(&self, id: &TransactionId) -> bool {
         self.by_id(id).is_ok_and(|found| found.outcome.is_some())
     }

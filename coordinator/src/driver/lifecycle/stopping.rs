@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::Error;
+use crate::databases::has_gone_back;
 use crate::driver::{Driver, Phase};
 
 /// How long running transactions may take to finish before a standby takes over.
@@ -43,6 +44,19 @@ impl Driver {
             && self.storage.room.is_full()
             && self.lifecycle.leadership.as_ref().is_some_and(has_standby)
         {
+            self.begin_stop();
+        }
+    }
+
+    /// H15: ends this incarnation once it has stored that the log has gone back. The next one gives the log a new lineage.
+    pub(in crate::driver) fn start_again_if_gone_back(&mut self) {
+        if self.machine.is_suspect()
+            && self.lifecycle.stop_at.is_none()
+            && has_gone_back(&self.cold_start.end, &self.machine)
+        {
+            let own = |leadership: &Arc<Tenure>| (leadership.member().cluster().answered_by, None);
+            self.lifecycle.successor = self.lifecycle.leadership.as_ref().map(own);
+            self.lifecycle.drain = Duration::ZERO;
             self.begin_stop();
         }
     }

@@ -212,14 +212,11 @@ impl Driver {
 
     /// Moves the messages of this round into the session's send queue. Fails if the send queue overflows.
     pub(in crate::driver) fn release_sends(&mut self, id: SessionId) -> Result<(), Status> {
-        let Some(session) = self.sessions.open.get_mut(&id) else {
+        let progress = (self.sessions.open.get(&id)).map(|session| self.progress_for(&session.name));
+        let Some((session, (low_water_mark, position))) = self.sessions.open.get_mut(&id).zip(progress)
+        else {
             return Ok(());
         };
-        let low_water_mark = self
-            .feed
-            .losses
-            .low_water(&self.machine, &session.name, unix_millis);
-        let position = self.machine.position();
         session
             .send_queue
             .push(&mut session.sends, low_water_mark, position)

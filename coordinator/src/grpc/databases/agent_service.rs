@@ -84,11 +84,7 @@ impl AgentService for AgentApi {
                 joined,
                 now: Some(timestamp(unix_millis())),
                 acknowledged: machine.last_acknowledged(&name).map(ids::xid),
-                low_water: Some(ids::floor(driver.feed.losses.low_water(
-                    machine,
-                    &name,
-                    unix_millis,
-                ))),
+                low_water: Some(ids::floor(driver.progress_for(&name).0)),
             };
             Ok((log, awaited, is_unchecked))
         };

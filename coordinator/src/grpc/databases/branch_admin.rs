@@ -158,6 +158,9 @@ fn check(driver: &mut Driver, command: &Command) -> Result<State, Status> {
         let why = format!("the agent of {database} does not report this branch; see `covenant branch list`");
         return Err(refused("BRANCH_UNKNOWN", &why));
     };
+    if is_forget && state == State::Unexplained {
+        check_proof_is_needless(driver, id)?;
+    }
     let is_finding = matches!(state, State::Unexplained | State::Mismatch | State::Lost);
     let (reason, rule) = match is_forget {
         true if !is_finding => (
@@ -171,6 +174,28 @@ fn check(driver: &mut Driver, command: &Command) -> Result<State, Status> {
     Err(refused(
         reason,
         &format!("the branch is {}, and {rule}", word(state)),
+    ))
+}
+
+/// A proof of a lost log may be all that shows that another database lacks its part (A23).
+fn check_proof_is_needless(driver: &Driver, id: &XaId) -> Result<(), Status> {
+    let is_database = |name: &&Name| driver.is_database(name) && !driver.roster().is_connected(name);
+    let why = match (
+        driver.feed.losses.needing_proof(&id.branch),
+        driver.machine.away().find(is_database),
+    ) {
+        (Some(loss), _) => format!(
+            "{} may lack this transaction; first correct and settle what `covenant reconcile` lists",
+            loss.database
+        ),
+        (None, Some(name)) => {
+            format!("{name} must be compared with it; first bring its agent back, or retire it")
+        }
+        (None, None) => return Ok(()),
+    };
+    Err(refused(
+        "PROOF_NEEDED",
+        &format!("the proof stays, because {why}"),
     ))
 }
 

@@ -64,6 +64,7 @@ const CODES: &[&str] = &[
     "ETCD_NOT_COMPACTED",
     "LOG_NOT_VACUUMED",
     "LOG_UNSAFE",
+    "LOG_LOGIN_FAILS",
     "FENCES_WAIT",
 ];
 

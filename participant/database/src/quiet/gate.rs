@@ -205,6 +205,11 @@ impl Gate {
         read.map_err(|error| self.failed(error))
     }
 
+    pub(super) async fn time(&mut self) -> Result<covenant_rules::UnixMillis, Error> {
+        let read = position::now(&mut self.connection).await;
+        read.map_err(|error| self.failed(error))
+    }
+
     /// Fails unless the gate has stayed closed, and nothing has gone past it. Any answer shows that the session lives.
     pub(super) async fn check(&mut self) -> Result<(), Error> {
         let why = match self.intruder().await {

@@ -60,7 +60,7 @@ impl Quiet {
         let gates = databases
             .into_iter()
             .map(|(name, one)| Gate::connect(name, one, patience));
-        let mut quiet = Self(try_join_all(gates).await?);
+        let mut quiet = Self(crate::try_visit(gates).await?);
         match quiet.try_until(Instant::now() + patience).await {
             Ok(()) => Ok(quiet),
             Err(error) => {
@@ -129,6 +129,14 @@ impl Quiet {
     /// If a database fails.
     pub async fn positions(&mut self) -> Result<Vec<Position>, Error> {
         try_join_all(self.0.iter_mut().map(Gate::position)).await
+    }
+
+    /// Reads each server's clock, for one that is recovered to a time.
+    ///
+    /// # Errors
+    /// If a database fails.
+    pub async fn times(&mut self) -> Result<Vec<covenant_rules::UnixMillis>, Error> {
+        try_join_all(self.0.iter_mut().map(Gate::time)).await
     }
 
     /// Keeps the databases quiet while `work` runs, and then lets the applications go on.

@@ -86,9 +86,13 @@ impl Work<'_> {
                 return Ok(self.conclude(tests, Ok(())));
             }
         }
+        let is_repeat = tests.has_failed;
         let write = async {
             // The pool itself may have taken the last free connection.
             let mut connection = self.connect().await.inspect_err(|_| self.pool.make_room())?;
+            if is_repeat {
+                connection.check_no_write_waits().await?;
+            }
             connection
                 .test_write(&self.test_name(), self.progress.max_silence)
                 .await

@@ -13,12 +13,8 @@ use super::reader::has_stamp;
 use super::{Error, Reader};
 use crate::connection::Connection;
 use crate::position::{self, Position};
-use crate::tables::{last_stored, latest_time, read_time, stamp_tag};
+use crate::tables::{last_stored, latest_time, stamp_tag};
 use crate::{Database, Problem, chain, mysql};
-
-/// Both give whole milliseconds of the clock that dates commits.
-const POSTGRES_NOW: &str = "SELECT floor(extract(epoch FROM clock_timestamp()) * 1000)::int8";
-const MYSQL_NOW: &str = "SELECT FLOOR(UNIX_TIMESTAMP(NOW(3)) * 1000)";
 
 const MAY_NAME: &str =
     "SELECT has_function_privilege('pg_create_restore_point(text)', 'EXECUTE'), quote_ident(current_user)";
@@ -84,28 +80,33 @@ impl Marker {
             };
             let (ask, wrong, fix) = match connection {
                 Connection::Postgres(_) => ("SHOW wal_level", "minimal", "set wal_level = replica"),
-                Connection::MySql(_) => ("SELECT @@log_bin", "0", "turn the binary log on"),
+                Connection::MySql(_) => (
+                    "SELECT @@log_bin",
+                    "0",
+                    "turn the binary log on, add durable-storage=true to the URL if its storage can do that by itself",
+                ),
             };
-            if connection.rows(ask).await?.concat() == [wrong] {
+            let has_log = connection.rows(ask).await?.concat() != [wrong];
+            if !has_log && !database.mysql().is_some_and(|address| address.is_durable) {
                 let why = format!("the server cannot be recovered to a point; {fix}, or back up with dumps");
                 return Err(crate::Error::Statement(why));
             }
-            if let Connection::Postgres(_) = connection {
-                let row = connection.rows(MAY_NAME).await?.concat();
-                may_name = row[0] == "t";
-                let grant = format!("GRANT EXECUTE ON FUNCTION pg_create_restore_point TO {}", row[1]);
-                warning = lacks("the role may not create a restore point", &grant).filter(|_| !may_name);
-            } else {
-                // Otherwise an hour is ambiguous when summer time ends.
-                connection.execute("SET time_zone = '+00:00'").await?;
-                let position = position::read(&mut connection).await?;
-                if let (None, Connection::MySql(link)) = (position.file, &mut connection) {
+            let has_position = position::read(&mut connection).await?.file.is_some();
+            match &mut connection {
+                Connection::Postgres(_) if has_position => {
+                    let row = connection.rows(MAY_NAME).await?.concat();
+                    may_name = row[0] == "t";
+                    let grant = format!("GRANT EXECUTE ON FUNCTION pg_create_restore_point TO {}", row[1]);
+                    warning = lacks("the role may not create a restore point", &grant).filter(|_| !may_name);
+                }
+                Connection::MySql(link) if has_log && !has_position => {
                     let grant = format!(
                         "GRANT REPLICATION CLIENT ON *.* TO {}",
                         mysql::names(link).await?.1
                     );
                     warning = lacks("the user may not see the binary log's position", &grant);
                 }
+                _ => {}
             }
             Ok(Self {
                 name: name.to_owned(),
@@ -142,13 +143,12 @@ impl Marker {
         }
         let chain = chain::length(connection, Tag::of(&self.name)).await?;
         let position = position::read(connection).await?;
-        let ask = connection.either(POSTGRES_NOW, MYSQL_NOW);
-        let mut now = read_time(connection, ask).await?;
+        let mut now = position::now(connection).await?;
         let time_ms = (now / 1_000 + 1) * 1_000;
         // Some tools stop before the second that they are given, and some after it.
         while now < time_ms + 1_000 {
             tokio::time::sleep(Duration::from_millis(time_ms + 1_000 - now)).await;
-            now = read_time(connection, ask).await?;
+            now = position::now(connection).await?;
         }
         Ok(Some(Point {
             restore_point,

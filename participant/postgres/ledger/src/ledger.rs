@@ -243,7 +243,7 @@ impl Backend for PostgresLedger {
     }
 
     /// The figures cover the whole server, which has one WAL. PostgreSQL 13 counts neither forces nor records: they are
-    /// 0.
+    /// 0. So is everything on Aurora, which has no WAL and refuses these queries.
     async fn figures(&self) -> Result<Figures, Error> {
         let connection = self.begin().await?;
         let major = "SELECT current_setting('server_version_num')::int / 10000";
@@ -256,7 +256,16 @@ impl Backend for PostgresLedger {
                  wal_records, wal_bytes::bigint FROM pg_stat_wal"
             }
         };
-        let rows = query(&connection, figures, &[]).await?;
+        let rows = match sql::query(&connection, figures, &[]).await {
+            Err(PgError::Database(error))
+                if error
+                    .code()
+                    .is_some_and(|state| ["0A000", "55000"].contains(&state.code())) =>
+            {
+                Vec::new()
+            }
+            rows => rows.map_err(failed)?,
+        };
         commit(connection).await?;
         let figure = |at| {
             rows.first()

@@ -68,7 +68,7 @@ pub(super) struct Comparison<'a> {
     pub(super) losses: &'a Losses,
     pub(super) own: &'a OwnLog<'a>,
     /// Whether the own log has exactly this attempt, as it does if it was restored from a backup with that commit.
-    pub(super) has_commit: &'a dyn Fn(Lineage, Floor) -> bool,
+    pub(super) has_commit: &'a dyn Fn(Lineage, Floor, UnixMillis) -> bool,
     pub(super) lineage: Lineage,
     pub(super) log: &'a Log,
 }
@@ -292,7 +292,7 @@ impl Comparison<'_> {
             seq: shared.decided.1,
             ..shared.mark
         };
-        this.low_water < shared.mark && !(self.has_commit)(self.lineage, last)
+        this.low_water < shared.mark && !(self.has_commit)(self.lineage, last, shared.decided.0)
     }
 
     /// If `other` has deleted proofs without storing partners, and `this` may lack those commits: when `other` stored

@@ -48,6 +48,10 @@ impl Archive for Server {
             .find(|xid| xid.lineage == log && !xid.is_below(mark))
     }
 
+    fn decided(&self, xid: Xid) -> Option<UnixMillis> {
+        Some(self.archive.get(&xid)?.decided)
+    }
+
     fn has(&self, id: &TransactionId) -> bool {
         self.known(id).is_some()
     }

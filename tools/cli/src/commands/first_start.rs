@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use covenant_cluster::Probe;
-use futures_util::StreamExt;
 use tokio::task::JoinSet;
 
 use super::database::open_all;
@@ -14,9 +13,6 @@ use crate::exit::{Exit, Failure};
 use crate::init::{Init, lacks_store};
 use crate::servers::cluster_failure;
 use crate::settings::{Process, Settings};
-
-/// Many databases may be on one server, which must not be flooded with logins.
-const ASKED_AT_A_TIME: usize = 16;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -53,11 +49,7 @@ async fn check_unused(process: &Process, code: &str, lack: &str) -> Result<(), F
         message: format!("{lack}, and the databases cannot be asked whether there was one before"),
         ..failure
     })?;
-    let asked = Vec::from_iter(databases.iter().map(|(_, one)| one.earlier_logs()));
-    let answers: Vec<_> = futures_util::stream::iter(asked)
-        .buffered(ASKED_AT_A_TIME)
-        .collect()
-        .await;
+    let answers = covenant_database::visit(databases.iter().map(|(_, one)| one.earlier_logs())).await;
     let mut unanswered = Ok(());
     for ((name, _), answer) in databases.iter().zip(answers) {
         match answer.as_deref() {

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use covenant_kit::table::Table;
+use covenant_operator::procedure::next_step;
 use covenant_operator::waits;
+use covenant_proto::sentences::acceptance_command;
 
 use crate::args::{EndpointArgs, READ_TIMEOUT};
 use crate::exit::{Exit, Failure};
@@ -18,6 +20,8 @@ Exit codes:
   0   nothing needs an operator
   1   something needs an operator, and each line names the problem and where to look
   4   the server was not reached
+
+After a log or a database was lost or restored, it ends with the next step. Do that, and run it again.
 
 A last table appears if a branch in doubt blocks lock waits, or if an agent cannot see or cancel them. It does not
 change the exit code. `covenant waits` has the details.
@@ -44,7 +48,16 @@ pub(crate) struct Args {
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let (client, flags) = (args.endpoint.client()?, args.endpoint.to_option());
     let operators = client.operators();
-    let answer = operators.status(args.in_doubt_after, READ_TIMEOUT).await?;
+    let answer = operators
+        .status(args.in_doubt_after, READ_TIMEOUT)
+        .await
+        .map_err(|error| {
+            let mut failure = Failure::from(error);
+            failure
+                .next
+                .extend(acceptance_command(&failure.message).map(str::to_owned));
+            failure
+        })?;
     if args.recent {
         let rows = answer.recent.iter().map(view::lists::activity);
         return args.output.rows("periods", view::lists::ACTIVITY, rows, "");
@@ -60,6 +73,10 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         say(&format!("the lock waits are not shown: {error}"));
         None
     });
+    let step = next_step(&client, &answer, &flags).await.unwrap_or_else(|error| {
+        say(&format!("the next step is not shown: {error}"));
+        None
+    });
     let waiting = lock_waits.as_ref().map_or(0, |all| all.total);
     let (lock_waits, problems) = lock_waits.map(|all| waits::status::of(all, &flags)).unzip();
     let (shown, mut tables) = view::status::with_databases(&answer, &databases, &flags);
@@ -71,8 +88,10 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             left_out += tables.iter_mut().map(shorten).sum::<usize>();
         }
     }
-    args.output
-        .one(&shown.with_object("lock_waits", lock_waits), |_| tables)?;
+    let shown = shown
+        .with_object("lock_waits", lock_waits)
+        .with("next_step", &step);
+    args.output.one(&shown, |_| tables)?;
     if left_out > 0 {
         say(&format!(
             "{left_out} more rows about databases are shown with -o wide"
@@ -87,6 +106,10 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let (listed, total) = (answer.needs.len() as u64, answer.total_needs);
     if total > listed {
         say(&format!("only the first {listed} of {total} problems are listed"));
+    }
+    if let Some(step) = step.filter(|_| !args.output.is_for_programs()) {
+        say(step.what);
+        step.commands.iter().for_each(|one| say(&format!("next: {one}")));
     }
     Ok(Exit::done_if(answer.total_needs == 0))
 }

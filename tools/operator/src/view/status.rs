@@ -240,7 +240,9 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
         ) => {
             format!("covenant cluster list{endpoint}")
         }
-        ("LOG_NOT_VACUUMED" | "LOG_UNSAFE" | "FENCES_WAIT", ..) => format!("covenant explain {}", need.code),
+        ("LOG_NOT_VACUUMED" | "LOG_UNSAFE" | "LOG_LOGIN_FAILS" | "FENCES_WAIT", ..) => {
+            format!("covenant explain {}", need.code)
+        }
         ("DISK_FULL", ..) => "df".to_owned(),
         ("DATA_DIRECTORY_LOST", ..) => format!("covenant backup --to saved.backup{endpoint}"),
         ("CLIENT_FAILING", ..) => "covenant explain CLIENT_FAILING".to_owned(),

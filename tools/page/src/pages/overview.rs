@@ -5,6 +5,7 @@ use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::parse::age_text;
 use covenant_kit::table::column;
 use covenant_operator::databases::InDoubt;
+use covenant_operator::procedure::next_step;
 use covenant_operator::view::{self, status};
 use covenant_proto::sentences;
 use futures_util::future::join_all;
@@ -78,6 +79,11 @@ pub(super) async fn page(visit: &Visit) -> Result<Page> {
     let mut page = Page::new("Overview")
         .verdict(tone, sentence)
         .with(needs::section(visit, &status, |_| true).await);
+    // The problems above are shown even if this fails.
+    if let Ok(Some(step)) = next_step(&visit.session.client, &status, "").await {
+        let commands = Block::Commands(step.commands.join("\n"));
+        page = page.with(Section::new("The next step").text(step.what).with(commands));
+    }
     if held > reported.uncounted() {
         let section = Section::new(match status.unconfirmed_aborts {
             0 => "Held now",

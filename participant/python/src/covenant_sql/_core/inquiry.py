@@ -80,5 +80,5 @@ async def _ask(branch: Branch) -> bool | None:
         return False if driver.report(error).state == _ROLLED_BACK else None
     finally:
         stop_hearing()
-    # A wait for a standby that was cancelled ends with only a warning.
-    return None if any("synchronous replication" in notice for notice in notices) else True
+    # A wait for a standby that was cancelled ends with only a warning, whose text may be in any language.
+    return None if notices else True

@@ -13,6 +13,10 @@ from psycopg2.sql import Composable
 
 from . import Answer, Commit, PostgresDriver, Report, Status
 
+_MAY_WARN_IN_ANOTHER_LANGUAGE = (
+    "SELECT 1 WHERE current_setting('synchronous_standby_names') <> '' AND current_setting('lc_messages') !~ '^(C|POSIX|en|English)([._]|$)'"
+)
+
 
 class Psycopg2(PostgresDriver):
     """Its methods cannot be replaced, but after `tpc_begin` psycopg2 itself refuses `commit()` and `rollback()`.
@@ -57,8 +61,7 @@ class Psycopg2(PostgresDriver):
             # Without `tpc_prepare` it sends a plain COMMIT.
             self.raw.tpc_commit()
             self._has_begun = False
-            is_cancelled = any("wait for synchronous replication" in notice for notice in self.raw.notices)
-            return Commit.NOT_REPLICATED if is_cancelled else Commit.DONE
+            return Commit.NOT_REPLICATED if await self._may_be_cancelled(self.raw.notices) else Commit.DONE
         except psycopg2.Error:
             # psycopg2 keeps the id, and would refuse every commit and rollback until a transaction with one has ended.
             with suppress(psycopg2.Error):
@@ -67,6 +70,16 @@ class Psycopg2(PostgresDriver):
         finally:
             earlier += self.raw.notices
             self.raw.notices = earlier
+
+    async def _may_be_cancelled(self, notices: list[str]) -> bool:
+        """Whether one of a commit's notices may say that its wait for a standby was cancelled. psycopg2 has only their texts."""
+        if not notices or any("wait for synchronous replication" in notice for notice in notices):
+            return bool(notices)
+        try:
+            self.raw.autocommit = True
+            return bool((await self.run(_MAY_WARN_IN_ANOTHER_LANGUAGE)).rows)
+        except psycopg2.Error:
+            return True
 
     def hear_notices(self, hear: Callable[[str], None]) -> Callable[[], object]:
         own = self.raw.notices

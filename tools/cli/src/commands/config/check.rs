@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 
 use covenant_cluster::{About, Probe, REPLICA_ROLE};
 use covenant_coordinator::{Config, Error};
+use covenant_database::visit;
 use covenant_journal::{MIN_ROOM_BYTES, Room};
 use covenant_kit::secrets;
-use futures_util::future::join_all;
+use futures_util::future::OptionFuture;
 use serde::Serialize;
 
 use crate::commands::{first_start, serve};
@@ -44,6 +45,8 @@ struct Finding {
     result: &'static str,
     detail: String,
 }
+
+const OTHER_SITE: &str = "check whether cluster.url or the URL of a database is that of another site";
 
 /// What one check has found: what it saw or why it failed, and its warnings.
 type Checked = Result<(String, Vec<String>), Failure>;
@@ -214,9 +217,25 @@ async fn store(settings: &Settings) -> Option<Checked> {
 }
 
 async fn databases(settings: &Settings) -> Vec<(String, Checked)> {
-    let each = settings.process.databases.iter();
-    let each = each.map(async |(name, address)| (format!("database {name}"), database(name, address).await));
-    let mut all = join_all(each).await;
+    let (own, cluster) = (&settings.process.databases, &settings.config.etcd);
+    // The check of the store says why it cannot be read.
+    let probe = Probe::new(cluster).ok().filter(|_| cluster.is_on());
+    let of_log = OptionFuture::from(probe.as_ref().map(Probe::databases)).await;
+    let of_log = of_log.and_then(Result::ok).unwrap_or_default();
+    let check = async |(name, address): (&String, &Address)| {
+        (
+            format!("database {name}"),
+            database(name, address, of_log.get(name)).await,
+        )
+    };
+    let mut all = visit(own.iter().map(check)).await;
+    if let Some(name) = of_log.keys().next()
+        && !own.is_empty()
+        && own.keys().all(|name| !of_log.contains_key(name))
+    {
+        let why = format!("the log works with other databases, such as {name}; {OTHER_SITE}");
+        all.push(("databases".to_owned(), Err(refused(why))));
+    }
     // Hundreds of databases may be on one server, and each search starts programs.
     let mut dump_warnings = BTreeMap::new();
     for (seen, warnings) in all.iter_mut().filter_map(|(_, checked)| checked.as_mut().ok()) {
@@ -228,25 +247,35 @@ async fn databases(settings: &Settings) -> Vec<(String, Checked)> {
     all
 }
 
-/// Returns the server with its version, and the warnings.
-async fn database(name: &str, address: &Address) -> Checked {
-    let checked = address
-        .open(name)?
-        .1
-        .check()
-        .await
-        .map_err(|error| match address.oddity() {
-            Some(oddity) => refused(format!("{oddity}, and the login failed: {error}")),
-            None => refused(error),
-        })?;
+/// Returns the server with its version, and the warnings. `wanted` is the identity that the shared log knows.
+async fn database(name: &str, address: &Address, wanted: Option<&String>) -> Checked {
+    let database = address.open(name)?.1;
+    let checked = database.check().await.map_err(|error| match address.oddity() {
+        Some(oddity) => refused(format!("{oddity}, and the login failed: {error}")),
+        None => refused(error),
+    })?;
     let texts = |is_refused: bool| {
         // Every MariaDB has this warning and no setting ends it, so no configuration could come out clean.
         let problems = checked.problems.iter().filter(|one| one.code != "metadata_locks");
         let problems = problems.filter(|one| one.refused == is_refused);
         Vec::from_iter(problems.map(|one| format!("{}: {}. Fix: {}", one.what, one.why, one.fix)))
     };
-    match &texts(true)[..] {
-        [] => Ok((checked.server.clone(), texts(false))),
-        errors => Err(refused(errors.join(" Also: "))),
+    if let errors @ [_, ..] = &texts(true)[..] {
+        return Err(refused(errors.join(" Also: ")));
     }
+    if wanted.is_some()
+        && database
+            .test()
+            .await
+            .map_err(refused)?
+            .map(|it| it.to_string())
+            .as_ref()
+            != wanted
+    {
+        return Err(refused(format!(
+            "the log works with another database under this name; {OTHER_SITE}. If this one is to take its place, run \
+             `covenant participant retire {name}`"
+        )));
+    }
+    Ok((checked.server.clone(), texts(false)))
 }

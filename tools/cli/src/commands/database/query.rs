@@ -82,7 +82,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         queries.push(sql);
     }
     let holder = args.hold.holder(&args.endpoint, "database query")?;
-    let mut readers = try_join_all(readers).await.map_err(failed)?;
+    let mut readers = covenant_database::try_visit(readers).await.map_err(failed)?;
     let moment = time_text(holder.open(&mut readers).await.map_err(failed)?);
     let progress = Progress::default();
     progress.show(&format!("reading the snapshot of {moment}"));

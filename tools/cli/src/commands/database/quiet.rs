@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use super::FileArgs;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
-use crate::parse::duration;
+use crate::parse::{duration, time_text};
 
 /// No transaction lasts longer, so all that wait would have aborted.
 const MAX_LIMIT: Duration = Duration::from_secs(60);
@@ -27,8 +27,8 @@ const MAX_WAIT: Duration = Duration::from_secs(3_600);
 /// Make a moment in which no branch is prepared, for a tool that cannot follow XA.
 #[derive(clap::Args)]
 #[command(after_help = "\
-New branches wait before they prepare, and the prepared ones end. It then runs COMMAND, or prints the position of
-each database's log. It needs the rights of an agent in the databases, and no coordinator. A server of MySQL or
+New branches wait before they prepare, and the prepared ones end. It then runs COMMAND, or prints each server's time
+and position. It needs the rights of an agent in the databases, and no coordinator. A server of MySQL or
 MariaDB is quiet only if all its databases are, so name them all.
 
 Waiting transactions keep their locks, and abort at their lock timeout. So COMMAND must be short, and must not wait
@@ -89,6 +89,7 @@ struct Row<'a> {
     database: &'a str,
     #[serde(flatten)]
     position: Position,
+    time: String,
 }
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
@@ -101,15 +102,23 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     names.dedup();
     let mut quiet = begin_quiet(&databases, &names, args.wait).await?;
     let positions = quiet.positions().await.map_err(not_quiet)?;
+    let times = quiet.times().await.map_err(not_quiet)?;
     match args.command.split_first() {
         None => quiet.cover(args.limit, async {}).await.map_err(not_quiet)?,
         Some((program, arguments)) => {
             cover_command(quiet, Command::new(program).args(arguments), &args).await?
         }
     }
-    let rows = names.into_iter().zip(positions);
+    let rows = names
+        .into_iter()
+        .zip(positions)
+        .zip(times.into_iter().map(time_text));
     let report = Report {
-        databases: Vec::from_iter(rows.map(|(database, position)| Row { database, position })),
+        databases: Vec::from_iter(rows.map(|((database, position), time)| Row {
+            database,
+            position,
+            time,
+        })),
     };
     if args.command.is_empty() || args.output.is_for_programs() {
         let columns = [
@@ -117,6 +126,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             column("FILE", "file"),
             column("POSITION", "position"),
             column("GTIDS", "gtids"),
+            column("TIME", "time"),
         ];
         (args.output).one(&report, |wide| vec![Table::of(&columns, &report.databases, wide)])?;
     }

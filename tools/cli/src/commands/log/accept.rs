@@ -64,7 +64,11 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let (link, confirm) = (args.endpoint.client()?.link().clone(), &args.admin.confirm);
     let look = format!("covenant status{}", args.endpoint.to_option());
-    let term = term(&link, &args).await?;
+    let term = match term(&link, &args).await {
+        // A log that was moved into a directory has no terms.
+        Err(failure) if without_proofs && failure.code == "NO_CLUSTER" => 0,
+        term => term?,
+    };
     let call = |validate_only| {
         let request = AcceptLogRequest {
             actor: confirm.actor(),

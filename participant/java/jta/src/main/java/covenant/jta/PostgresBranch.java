@@ -298,7 +298,7 @@ final class PostgresBranch extends Branch {
   static int cancelledWaits(SQLWarning first) {
     int count = 0;
     for (SQLWarning one = first; one != null; one = one.getNextWarning()) {
-      count += String.valueOf(one.getMessage()).contains("synchronous replication") ? 1 : 0;
+      count += Pgjdbc.mayBeCancelledWait(one) ? 1 : 0;
     }
     return count;
   }

@@ -1,0 +1,112 @@
+//! Finds the next step from a lost or restored log, or a restored database, back to a green status.
+//!
+//! The order matters, and the runbook's "After a loss" has the same one. A step is derived from what is true now, so an
+//! operator can stop and go on at any point.
+
+use covenant_client::v1::{DatabaseBranch, DatabaseBranchState as State, GetStatusResponse};
+use covenant_client::{Client, Error};
+use covenant_kit::READ_TIMEOUT;
+use covenant_kit::parse::quoted;
+use serde::Serialize;
+
+use crate::branches::Action;
+use crate::databases::evidence::Evidence;
+use crate::databases::manual;
+
+/// What an operator must do next.
+#[derive(Serialize)]
+pub struct Step {
+    /// What to check or do, as sentences.
+    pub what: &'static str,
+    /// The commands, in order. The word WHY stands for the operator's reason.
+    pub commands: Vec<String>,
+}
+
+const RETIRE: &str =
+    "A database lacks commits. If its URL leads to the newest copy that you have, accept that copy.";
+const CLEAR: &str = "The end of the log is lost. If a newer copy exists, start on that one, and if the log was corrupt, \
+    first follow the runbook. Otherwise go on with this copy, once no coordinator runs on another.";
+const WAIT: &str = "Wait for up to a minute, until every earlier transaction is past its deadline.";
+const COMMIT: &str =
+    "Commit the prepared branches of the transactions that have committed in another database.";
+const ABORT: &str = "No database shows that these transactions committed. If one did, because its caller was told so or its \
+    event was delivered, commit it by its id. Abort the others.";
+const BY_HAND: &str = "Decide the remaining branches one by one, by your own tables and logs. The dry run says why each is left.";
+const SETTLE: &str = "List the transactions and the time ranges that a database lacks, and complete them with your own SQL, \
+    including their keys. Then settle them. If you undo them instead, give --reversed.";
+const FORGET: &str = "Everything is decided and settled. Delete the proofs that the log does not know.";
+
+/// The next step, if there is such a loss. `endpoint` is the option to add to each command.
+///
+/// # Errors
+/// If the branches or their evidence cannot be read.
+pub async fn next_step(
+    client: &Client,
+    status: &GetStatusResponse,
+    endpoint: &str,
+) -> Result<Option<Step>, Error> {
+    let need = |code: &str| status.needs.iter().find(|one| one.code == code);
+    let step = |what, commands: &[&str]| {
+        let commands = commands
+            .iter()
+            .map(|one| format!("covenant {one}{endpoint}"))
+            .collect();
+        Ok(Some(Step { what, commands }))
+    };
+    if need("SUSPECT").is_some() {
+        return step(CLEAR, &["coordinator clear-suspect --reason WHY"]);
+    }
+    if let Some(need) = need("STATE_ROLLED_BACK") {
+        return step(
+            RETIRE,
+            &[&format!(
+                "participant retire {} --reason WHY",
+                quoted(&need.participant)
+            )],
+        );
+    }
+    if need("SUSPECT_CLEARED").is_some() {
+        return step(WAIT, &["status"]);
+    }
+    let mut branches = Vec::new();
+    if need("BRANCH_UNDECIDED").is_some() {
+        branches = client
+            .operators()
+            .all_database_branches("", "", READ_TIMEOUT)
+            .await?;
+    }
+    let has = |state| branches.iter().any(|one| one.state() == state);
+    if has(State::Undecided) {
+        let evidence = Evidence::ask(client, branches.iter()).await?;
+        let resolve = |rest| format!("branch resolve --all --all-databases --unchecked {rest} --reason WHY");
+        return match [Action::Commit, Action::Abort].map(|action| applies(action, &branches, &evidence)) {
+            [true, _] => step(COMMIT, &[&resolve("--commit")]),
+            [_, true] => step(ABORT, &["reconcile", &resolve("--abort")]),
+            _ => step(BY_HAND, &[&resolve("--commit --dry-run"), "branch list -o wide"]),
+        };
+    }
+    if need("COMMITS_LOST").or(need("LOG_REPLACED")).is_some() {
+        return step(
+            SETTLE,
+            &[
+                "reconcile --csv",
+                "reconcile settle --all --completed --reason WHY",
+            ],
+        );
+    }
+    match has(State::Unexplained) {
+        true => step(FORGET, &["branch forget --all --all-databases --reason WHY"]),
+        false => Ok(None),
+    }
+}
+
+/// Whether the command for all branches would end one.
+fn applies(action: Action, all: &[DatabaseBranch], evidence: &Evidence) -> bool {
+    all.iter()
+        .filter(|one| manual::waits_for(one, action))
+        .any(|one| {
+            let mut row = manual::row(all, one, action, false);
+            evidence.weigh(&mut row, action, &[]);
+            row.result.is_none()
+        })
+}
