@@ -156,6 +156,11 @@ impl Member {
         let interrupted =
             || Error::WentBack("writing the log again was interrupted; repeat the command".to_owned());
         self.wait(self.log.begin_rewrite(seen, beginning))?;
+        // If this try fails, the operator decides about the next, because each one writes the whole log.
+        lock(&self.witness).accepted = None;
+        while let Some(postgres) = self.log.postgres()
+            && self.wait(postgres.delete_uploads_below(beginning.offset))?
+        {}
         tracing::info!("writing the log again from this coordinator's replica");
         let end = each_batch(&self.replica, beginning, |cursors, batch| {
             let state = self.wait(self.log.append_rewrite(seen, cursors, batch.into()))?;

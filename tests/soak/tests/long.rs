@@ -85,3 +85,10 @@ async fn every_accident_is_explained_exactly_and_the_runbook_repairs_it() -> Res
     let arguments = "--databases --accidents --duration 10s --rate 40";
     holds(tier::seed(7)?, arguments, &[]).await.map(drop)
 }
+
+#[tokio::test]
+async fn a_log_that_goes_back_with_its_database_is_explained_and_the_hints_of_status_repair_it() -> Result<()>
+{
+    let arguments = "--databases --log-in-postgres --accidents --duration 10s --rate 40";
+    holds(tier::seed(7)?, arguments, &[]).await.map(drop)
+}

@@ -15,6 +15,7 @@
 
 mod copies;
 mod database;
+mod hints;
 mod library_servers;
 mod manual;
 mod pooler;

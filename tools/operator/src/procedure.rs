@@ -1,12 +1,13 @@
 //! Finds the next step from a lost or restored log, or a restored database, back to a green status.
 //!
-//! The order matters, and the runbook's "After a loss" has the same one. A step is derived from what is true now, so an
+//! The order matters, and the runbook's "After a lost log" has the same one. A step is derived from what is true now, so an
 //! operator can stop and go on at any point.
 
-use covenant_client::v1::{DatabaseBranch, DatabaseBranchState as State, GetStatusResponse};
+use covenant_client::v1::{DatabaseBranch, DatabaseBranchState as State, GetStatusResponse, Need};
 use covenant_client::{Client, Error};
 use covenant_kit::READ_TIMEOUT;
 use covenant_kit::parse::quoted;
+use covenant_proto::sentences::Outage;
 use serde::Serialize;
 
 use crate::branches::Action;
@@ -17,7 +18,7 @@ use crate::databases::manual;
 #[derive(Serialize)]
 pub struct Step {
     /// What to check or do, as sentences.
-    pub what: &'static str,
+    pub what: String,
     /// The commands, in order. The word WHY stands for the operator's reason.
     pub commands: Vec<String>,
 }
@@ -26,11 +27,15 @@ const RETIRE: &str =
     "A database lacks commits. If its URL leads to the newest copy that you have, accept that copy.";
 const CLEAR: &str = "The end of the log is lost. If a newer copy exists, start on that one, and if the log was corrupt, \
     first follow the runbook. Otherwise go on with this copy, once no coordinator runs on another.";
+const BRING_BACK: &str =
+    "Bring back the databases and participants above, because the next steps need their evidence.";
+const OTHER_LOG: &str = "If this coordinator runs on the wrong directory or URL, stop it and do nothing else. If the other \
+    log is lost, go on. ";
 const WAIT: &str = "Wait for up to a minute, until every earlier transaction is past its deadline.";
 const COMMIT: &str =
     "Commit the prepared branches of the transactions that have committed in another database.";
 const ABORT: &str = "No database shows that these transactions committed. If one did, because its caller was told so or its \
-    event was delivered, commit it by its id. Abort the others.";
+    event was delivered, commit it by its id. If another coordinator began them, start that one. Abort the others.";
 const BY_HAND: &str = "Decide the remaining branches one by one, by your own tables and logs. The dry run says why each is left.";
 const SETTLE: &str = "List the transactions and the time ranges that a database lacks, and complete them with your own SQL, \
     including their keys. Then settle them. If you undo them instead, give --reversed.";
@@ -46,24 +51,38 @@ pub async fn next_step(
     endpoint: &str,
 ) -> Result<Option<Step>, Error> {
     let need = |code: &str| status.needs.iter().find(|one| one.code == code);
-    let step = |what, commands: &[&str]| {
+    let step = |what: &str, commands: &[&str]| {
         let commands = commands
             .iter()
             .map(|one| format!("covenant {one}{endpoint}"))
             .collect();
+        let what = [need("LOG_REPLACED").map_or("", |_| OTHER_LOG), what].concat();
         Ok(Some(Step { what, commands }))
     };
     if need("SUSPECT").is_some() {
         return step(CLEAR, &["coordinator clear-suspect --reason WHY"]);
     }
-    if let Some(need) = need("STATE_ROLLED_BACK") {
-        return step(
+    let retire = |need: &Need| {
+        step(
             RETIRE,
             &[&format!(
                 "participant retire {} --reason WHY",
                 quoted(&need.participant)
             )],
-        );
+        )
+    };
+    if let Some(need) = need("STATE_ROLLED_BACK") {
+        return retire(need);
+    }
+    let has_loss = ["BRANCH_UNDECIDED", "COMMITS_LOST", "LOG_REPLACED"]
+        .map(need)
+        .iter()
+        .any(Option::is_some);
+    if let Some(away) = need("FENCES_WAIT").or(need("DATABASE_UNAVAILABLE").filter(|_| has_loss)) {
+        return match Outage::of(away) {
+            Outage::OtherCopy => retire(away),
+            _ => step(BRING_BACK, &["status"]),
+        };
     }
     if need("SUSPECT_CLEARED").is_some() {
         return step(WAIT, &["status"]);

@@ -27,11 +27,8 @@ const SCHEMA: &str = concat!(include_str!("schema.sql"), include_str!("server.sq
 const OUTDATED: &str = "SELECT 1 FROM pg_proc WHERE oid = to_regprocedure('covenant_log.server()') \
     AND strpos(prosrc, 'neon.timeline_id') = 0";
 
-/// Deletes some of the batches that lie before the log's start. Only a log that was written again has any (H14).
-const DELETE_REPLACED: &str = "DELETE FROM covenant_log.batch WHERE position = ANY (ARRAY(\
-    SELECT position FROM covenant_log.batch WHERE position < (\
-    SELECT ((entries #>> '{state:start,value}')::jsonb ->> 'offset')::bigint FROM covenant_log.document \
-    WHERE part = 'state' ORDER BY revision DESC LIMIT 1) ORDER BY position LIMIT 200)) RETURNING 1";
+/// The most batches that one statement deletes. Each has up to a megabyte.
+const DELETED_BATCHES: usize = 200;
 
 /// One for each task of a member. A caller that has stopped waiting still counts until its call ends.
 const MAX_CALLS: usize = 8;
@@ -60,6 +57,14 @@ fn name(config: &Config) -> String {
         (None, address) => address.map(ToString::to_string).unwrap_or_default(),
     };
     format!("{host}:{}", config.get_ports().first().unwrap_or(&5432))
+}
+
+/// The offset in a key of the state. A statement that reads it by itself is right on any copy of the log.
+fn offset_of(key: &str) -> String {
+    format!(
+        "(SELECT ((entries #>> '{{state:{key},value}}')::jsonb ->> 'offset')::bigint FROM covenant_log.document \
+         WHERE part = 'state' ORDER BY revision DESC LIMIT 1)"
+    )
 }
 
 fn hosts(url: &str) -> Result<Hosts, Error> {
@@ -172,9 +177,27 @@ impl Postgres {
         Ok(())
     }
 
-    /// Deletes some batches of a log that this one has replaced, and returns whether there were any.
+    /// H14: deletes some batches of a log that this one has replaced, and returns whether there were any.
     pub(crate) async fn delete_replaced(&self) -> Result<bool, Error> {
-        Ok(!self.texts(DELETE_REPLACED).await?.is_empty())
+        self.delete_batches(&format!("position < {}", offset_of("start")))
+            .await
+    }
+
+    /// H14: the same for interrupted uploads, which lie between the log's end and this offset.
+    pub(crate) async fn delete_uploads_below(&self, offset: u64) -> Result<bool, Error> {
+        self.delete_batches(&format!(
+            "position >= {} AND position < {offset}",
+            offset_of("head")
+        ))
+        .await
+    }
+
+    async fn delete_batches(&self, condition: &str) -> Result<bool, Error> {
+        let delete = format!(
+            "DELETE FROM covenant_log.batch WHERE position = ANY (ARRAY(SELECT position FROM covenant_log.batch \
+             WHERE {condition} ORDER BY position LIMIT {DELETED_BATCHES})) RETURNING 1"
+        );
+        Ok(!self.texts(&delete).await?.is_empty())
     }
 
     /// Logs in anew. The open connections outlast a change of the password.
@@ -188,7 +211,7 @@ impl Postgres {
     }
 
     /// The values in the first column of a query.
-    async fn texts(&self, query: &'static str) -> Result<Vec<String>, Error> {
+    async fn texts(&self, query: &str) -> Result<Vec<String>, Error> {
         let query = format!("{}; {query}", text::LIMITS);
         let ask = |connection: Connection| async move { (connection.simple_query(&query).await, connection) };
         let text = |message| match message {

@@ -13,6 +13,7 @@ use covenant_rules::{Lineage, Xid};
 
 use crate::database::{Database, State};
 use crate::excuses::Excuse;
+use crate::gone_back::Unchecked;
 use crate::moves::Fault;
 use crate::world::{Checked, DEADLINE_MS, Phase, Process, World, name};
 
@@ -21,6 +22,9 @@ use crate::world::{Checked, DEADLINE_MS, Phase, Process, World, name};
 pub(crate) struct Accidents {
     /// The earlier states of each database, oldest first.
     copies: [Vec<Database>; 2],
+    /// How many records of the log were durable at each of those states.
+    pub(crate) log_ends: [Vec<usize>; 2],
+    pub(crate) unchecked: Option<Unchecked>,
     /// How often another server has taken each database's place.
     pub(crate) servers: [u64; 2],
     /// The database that knows that the log was put back, until its agent has said Hello.
@@ -36,11 +40,14 @@ pub(crate) struct Accidents {
 
 impl World {
     pub(crate) fn take_copies(&mut self) {
-        for (database, copies) in self.databases.iter().zip(&mut self.accidents.0.copies) {
+        let Accidents { copies, log_ends, .. } = &mut self.accidents.0;
+        for ((database, copies), ends) in self.databases.iter().zip(copies).zip(log_ends) {
             if copies
                 .last()
                 .is_none_or(|last| last != database || last.rows.0 != database.rows.0)
             {
+                ends.truncate(copies.len());
+                ends.push(self.servers[0].durable);
                 copies.push(database.clone());
             }
         }
@@ -52,6 +59,7 @@ impl World {
             let is_unlocked = database.prepared().is_empty();
             for copy in 0..self.accidents.0.copies[at].len().saturating_sub(1) {
                 faults.extend([Fault::Replica(at, copy), Fault::Dump(at, copy)]);
+                faults.extend(self.may_go_back().then_some(Fault::GoBack(at, copy)));
                 // The locks of a prepared branch would keep the dump waiting.
                 faults.extend(is_unlocked.then_some(Fault::QuietDump(at, copy)));
             }

@@ -98,6 +98,7 @@ impl World {
         };
         self.has(Plant::IgnoreLineage)
             || covenant_agent::may_fence(&server.machine, uptime, &name(database), branch)
+                && !(self.agents[agent].server == 0 && self.is_unchecked())
     }
 
     /// An agent asks about a branch.

@@ -115,7 +115,9 @@ impl World {
                     if let Some(agent) = self.agent_of(session) {
                         let event = self.translate(agent, message);
                         self.agents[agent].inbox.extend(event);
-                        self.agents[agent].position.0 = self.servers[server].machine.position();
+                        if !self.withholds_progress(server) {
+                            self.agents[agent].position.0 = self.servers[server].machine.position();
+                        }
                     }
                 }
                 coordinator::Effect::Welcome(session) => {
@@ -145,6 +147,9 @@ impl World {
                 coordinator::Effect::Reply { request, reply } => self.reply(request, reply)?,
                 _ => {}
             }
+        }
+        if self.withholds_progress(server) {
+            return Ok(());
         }
         let passes_losses = self.has(Plant::PassLosses);
         for process in self

@@ -209,6 +209,10 @@ impl World {
                 rules.inventory(facts, &hello.name, &whole, usize::MAX)
             });
         }
+        let database = self.agents[agent].database;
+        if at == 0 {
+            self.show_proofs(database, &hello.name);
+        }
         if !self.has(Plant::PresentEnd) {
             let server = &self.servers[at];
             server
@@ -221,6 +225,9 @@ impl World {
         let session = self.session(agent);
         self.coordinate(at, coordinator::Event::Joined { session, hello })?;
         self.check_lost_tail(agent)?;
+        if at == 0 {
+            self.note_asked(database);
+        }
         Ok(self.agents[agent].is_connected && seen.lineage == self.servers[at].machine.lineage())
     }
 

@@ -3,7 +3,7 @@
 //! A database is only its list of prepared branches and its proofs here. SQL, locks, sessions of a database, operators'
 //! commands other than retiring and settling, quarantined records, lasting failures, limits and lists of several branches are not simulated.
 //! Odd seeds also have accidents: databases and the coordinator's log go back to earlier states, between any two steps of a
-//! join, a sweep or a settlement. In half of those, libraries attest their branches. Every third seed has an XA resource too, and two of five have a reader of snapshots.
+//! join, a sweep or a settlement. In half of those, libraries attest their branches, and in a few the log goes back together with a database. Every third seed has an XA resource too, and two of five have a reader of snapshots.
 #![allow(clippy::print_stdout, reason = "the report is this program's output")]
 
 mod accidents;
@@ -14,6 +14,7 @@ mod database;
 mod driver;
 mod ending;
 mod excuses;
+mod gone_back;
 mod joining;
 mod moves;
 mod operator;
@@ -39,7 +40,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// From so many seeds on, each of the situations must have happened: otherwise the checks prove little.
 const ENOUGH_SEEDS: u64 = 5_000;
-const SITUATIONS: [&str; 36] = [
+const SITUATIONS: [&str; 37] = [
     "a resource's branch is left to an operator",
     "a resource's mismatch is recorded",
     "a scan commits",
@@ -58,6 +59,7 @@ const SITUATIONS: [&str; 36] = [
     "key unconfirmed after an early answer",
     "leftover released",
     "log closed",
+    "log that has gone back renewed",
     "log that was put back found",
     "loss listed",
     "loss reported",
@@ -133,6 +135,7 @@ impl Args {
                 has_neighbour: false,
                 has_accidents: false,
                 settles: false,
+                shares_a_server: false,
                 attests: false,
                 has_older_agent: false,
                 has_broker: self.broker,

@@ -41,6 +41,8 @@ pub(crate) enum Move {
     Perform(usize, Task),
     Retry(usize),
     Force(usize),
+    /// The coordinator starts again, and gives a log that has gone back a new lineage.
+    Renew,
     ClearSuspect,
     /// An operator accepts the old copy for which this agent is refused.
     Retire(usize),
@@ -95,6 +97,8 @@ pub(crate) enum Fault {
     QuietDump(usize, usize),
     /// The coordinator's directory is replaced with a copy that has so many records, and this database knows better.
     PutBack(usize, usize),
+    /// A database and the log are on one server, which is restored to this earlier state.
+    GoBack(usize, usize),
     /// An application prepares, and somebody says wrongly that it will never call Execute.
     PrepareAndAbandon,
     /// An application prepares while the clock is far ahead, and dies.
@@ -128,7 +132,11 @@ impl World {
         let server = &self.servers[0];
         add(
             server.machine.is_suspect() && server.durable == server.log.len(),
-            Move::ClearSuspect,
+            if self.is_unchecked() {
+                Move::Renew
+            } else {
+                Move::ClearSuspect
+            },
         );
         moves.extend(self.broker.steps(false).map(Move::Broker));
         moves
@@ -232,6 +240,7 @@ impl World {
             faults.extend(self.possible_accidents());
         }
         faults.extend(self.broker.faults().into_iter().map(Fault::Broker));
+        faults.retain(|one| self.fits_unchecked(one));
         faults.into_iter().map(Move::Fault).collect()
     }
 
@@ -262,6 +271,7 @@ impl World {
             Move::Perform(at, task) => self.perform(at, task, true),
             Move::Retry(at) => self.act(at, Event::Retry),
             Move::Force(at) => self.force(at),
+            Move::Renew => self.renew_lineage(),
             Move::ClearSuspect => self.operate(0, Order::ClearSuspect),
             Move::Retire(at) => self.retire(at),
             Move::Report(at) => self.report(at),
@@ -424,6 +434,7 @@ impl World {
                 self.end_sessions(|process| process.database == database)?;
             }
             Fault::QuietDump(database, copy) => self.load_quietly(database, copy),
+            Fault::GoBack(database, copy) => self.go_back(database, copy)?,
             Fault::PutBack(database, end) => self.put_back(database, end)?,
             Fault::PrepareAndAbandon => {
                 let id = transaction_id(self.applications.len());
@@ -438,6 +449,7 @@ impl World {
     /// Ends the sessions and calls of the first coordinator. Agents still read what it had sent.
     pub(crate) fn replace_server(&mut self, server: Server) -> Checked {
         self.servers[0] = server;
+        self.begin_unchecked();
         let planted = self.has(Plant::SettleAfterTakeover).then(Losses::default);
         self.servers[0].rule(self.now, |rules, facts| {
             let losses = planted.as_ref().unwrap_or(facts.losses);

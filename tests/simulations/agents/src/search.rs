@@ -22,6 +22,7 @@ pub(crate) fn simulate(
         has_neighbour: random.u8(..4) == 0,
         has_accidents: seed % 2 == 1,
         settles: seed % 4 == 1,
+        shares_a_server: seed % 16 == 11 && !seed.is_multiple_of(3) && seed % 14 != 1,
         attests: seed % 2 == 1 && seed % 64 >= 32,
         has_older_agent: seed % 14 == 1,
         has_broker: seed.is_multiple_of(3),
@@ -65,6 +66,10 @@ pub(crate) fn simulate(
             && !world.was_replaced
         {
             moves.retain(|one| matches!(one, Move::Fault(Fault::LoseLog | Fault::Backup | Fault::Restore)));
+        }
+        let goes_back = |one: &Move| matches!(one, Move::Fault(Fault::GoBack(..)));
+        if moves.iter().any(goes_back) && random.bool() {
+            moves.retain(goes_back);
         }
         if let Some(mut one) = random.choice(moves) {
             if let Move::Connect(agent) = one

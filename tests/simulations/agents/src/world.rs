@@ -97,6 +97,12 @@ pub(crate) enum Plant {
     AttestAnyServer,
     /// A26: an attestation of any age is accepted.
     AttestationNeverAges,
+    /// H13: agents are told how far the log has come while it is unchecked.
+    TellProgressUnchecked,
+    /// H13: each start compares positions with the end that it finds.
+    ForgetDoubtedEnd,
+    /// H15: a log that has gone back keeps its lineage, so the databases are not compared.
+    KeepLineage,
     /// A10: a proof is deleted whatever the scans of a resource list.
     IgnoreScans,
     /// X4: a scan rolls back after NOT_FOUND, without a fence.
@@ -129,6 +135,8 @@ pub(crate) struct Setup {
     pub(crate) has_accidents: bool,
     /// Whether an operator settles what the accidents lose.
     pub(crate) settles: bool,
+    /// Whether the log can go back together with a database, as one does that is in PostgreSQL.
+    pub(crate) shares_a_server: bool,
     /// Whether libraries attest their branches. That needs the sessions of a run with accidents.
     pub(crate) attests: bool,
     /// Whether the first database's agent stores no partners.

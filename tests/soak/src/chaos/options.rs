@@ -46,6 +46,7 @@ must be green after each. The run reports the longest time between two commits o
 With --databases --accidents, each round has a failover to a synchronous or an asynchronous replica, a restored dump or snapshot, a lost
 coordinator, or a clock jump. Whenever the books are then unbalanced, `status` must be red and `reconcile` must explain the difference
 exactly. The effect that each caller was told is compared with the books too. Even the shortest run has each accident once.
+With --log-in-postgres, two coordinators keep their log in the database of the orders, and it goes back together with them.
 
 Exit codes: 0 every claim holds; 1 a claim does not hold: the data is kept and the line says where; 3 nothing is violated,
 but a kind of fault or a claim met nothing; 70 not carried through.")]
@@ -93,7 +94,7 @@ pub struct Options {
     #[arg(long, conflicts_with_all = ["kill", "pause", "cut", "disk_full", "clock", "namespaces", "restore", "participants", "ledgers", "callers", "margin_ms"])]
     pub databases: bool,
     /// With --databases, cause failovers, restores, lost hosts and clock jumps instead, and repair them as the runbook says.
-    #[arg(long, requires = "databases", conflicts_with = "store")]
+    #[arg(long, requires = "databases", conflicts_with_all = ["etcd", "takeovers"])]
     pub accidents: bool,
     /// With --databases and a shared log, replace the owner and an agent this often in each way, and measure the stalls.
     #[arg(long, value_name = "TIMES", requires_all = ["databases", "store"], conflicts_with = "duration", value_parser = RangedU64ValueParser::<usize>::new().range(1..=200))]

@@ -83,7 +83,7 @@ async fn one_file_puts_the_log_into_an_applications_database_and_a_site_backup_l
 }
 
 #[tokio::test]
-async fn the_check_refuses_what_loses_commits_and_warns_of_asynchronous_standbys() -> Result<()> {
+async fn the_check_and_the_start_refuse_what_loses_commits() -> Result<()> {
     let (log, standby) = tokio::try_join!(Database::postgres("log", &[]), Standby::new())?;
     let directory = scratch()?;
     let run = |verb: &str| {
@@ -105,16 +105,28 @@ async fn the_check_refuses_what_loses_commits_and_warns_of_asynchronous_standbys
     check(1, "CREATE SCHEMA covenant_log AUTHORIZATION app").await?;
     log.admin("CREATE SCHEMA covenant_log AUTHORIZATION app").await?;
     standby.follow(&log, false).await?;
-    check(0, "only asynchronous standbys").await?;
+    check(1, "only asynchronous standbys").await?;
+    run("serve").exits(2).await?.says(&["allow_async_standbys"])?;
+    ensure!(
+        log.number("SELECT count(*) FROM pg_tables WHERE schemaname = 'covenant_log'")
+            .await?
+            == 0
+    );
     let misplaced = run("config check").env("COVENANT_CLUSTER__TLS_DIR", "pki");
     misplaced.exits(2).await?.says(&["belong in its URL"])?;
 
     let c1 = Launch::coordinator(&directory.path().join("c2"))?.argument("--init");
-    let c1 = c1.argument(format!("--log={}", log.url())).start().await?;
+    let strict = c1.argument(format!("--log={}", log.url()));
+    let accepting = strict
+        .clone()
+        .variable("COVENANT_CLUSTER__ALLOW_ASYNC_STANDBYS", true);
+    accepting.start().await?.stop_cleanly().await?;
+    let c1 = strict.start().await?;
+    contains(&need(&c1, "LOG_UNSAFE").await?, &["only asynchronous standbys"])?;
     set("fsync = off").await?;
     check(1, "fsync is off").await?;
     run("serve").exits(2).await?.says(&["fsync is off"])?;
-    contains(&need(&c1, "LOG_UNSAFE").await?, &["fsync is off"])?;
+    eventually(async || contains(&need(&c1, "LOG_UNSAFE").await?, &["fsync is off"])).await?;
     set("fsync = on").await?;
     log.admin("ALTER TABLE covenant_log.value SET UNLOGGED").await?;
     check(1, "covenant_log.value SET LOGGED").await

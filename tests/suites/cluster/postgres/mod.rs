@@ -3,10 +3,13 @@
 mod accidents;
 mod around;
 mod cold_starts;
+mod gone_back;
+mod hosted;
 #[cfg(feature = "long")]
 mod long;
 mod replicas;
 mod requests;
+mod upkeep;
 
 use covenant_client::Client;
 use covenant_tests::databases::{Database, Manual, describe};
@@ -59,6 +62,7 @@ impl<Log> Site<Log> {
             .argument("--init")
             .argument(format!("--log={url}"))
             .variable("COVENANT_CLUSTER__LEASE_MS", LEASE_MS)
+            .variable("COVENANT_CLUSTER__ALLOW_ASYNC_STANDBYS", true)
             .with_database(&orders)
             .with_database(&stock);
         let c2 = c1.sibling("c2")?;
@@ -124,6 +128,12 @@ impl<Log> Site<Log> {
         }
         Ok(())
     }
+}
+
+/// Kills a coordinator, and deletes its directory.
+fn lose(member: &mut Server) -> Result<()> {
+    member.kill()?;
+    Ok(std::fs::remove_dir_all(member.data_dir())?)
 }
 
 /// Waits until a coordinator reports this problem, and returns the command that `covenant status` then gives.

@@ -27,11 +27,6 @@ async fn abort(client: &Client, numbers: std::ops::Range<u32>) -> Result<()> {
     Ok(())
 }
 
-fn lose(member: &mut Server) -> Result<()> {
-    member.kill()?;
-    Ok(std::fs::remove_dir_all(member.data_dir())?)
-}
-
 async fn accepts_and_knows(member: &Server, id: &str) -> Result<()> {
     eventually(async || {
         let accepted = member.json(0, "log accept --reason test --yes").await?;
@@ -97,4 +92,59 @@ async fn h14_a_half_loaded_replica_notices_a_restore_and_loads_what_is_left() ->
     eventually(async || contains(&c1.launch().cluster().await?.problem, &["NO_REPLICA"])).await?;
     copy.restore(&log).await?;
     accepts_and_knows(&c1, "id-0").await
+}
+
+#[tokio::test]
+async fn h14_an_interrupted_accept_leaves_the_log_as_it_was() -> Result<()> {
+    let (log, directory) = (Database::postgres("log", &[]).await?, scratch()?);
+    let ([mut c1, mut c2], client) = pair(&log, &directory).await?;
+    let mut next = 0;
+    eventually(async || {
+        next += 20;
+        abort(&client, next - 20..next).await?;
+        ensure!(
+            log.number("SELECT count(*) FROM covenant_log.value").await? > 0,
+            "nothing is folded"
+        );
+        Ok(())
+    })
+    .await?;
+    lose(&mut c2)?;
+    let copy = Snapshot::of(&log).await?;
+    abort(&client, next..next + 2).await?;
+    c1.kill()?;
+    copy.restore(&log).await?;
+    // The upload works, and the switch does not.
+    log.admin(
+        "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'the disk is full'; END $$; \
+         CREATE TRIGGER refuse BEFORE TRUNCATE ON covenant_log.value EXECUTE FUNCTION refuse()",
+    )
+    .await?;
+    c1.restart().await?;
+    let accept = command_for(&c1, "LOG_WENT_BACK").await?.spawn()?;
+    c1.says(&["writing the log again"]).await?;
+    let uploaded = "SELECT count(*) FROM covenant_log.batch WHERE position >= 1::bigint << 40";
+    eventually(async || {
+        (log.number(uploaded).await? > 0)
+            .then_some(())
+            .context("no upload")
+    })
+    .await?;
+    lose(&mut c1)?;
+    drop(accept);
+    log.admin("DROP TRIGGER refuse ON covenant_log.value").await?;
+
+    c2.restart().await?;
+    accepts_and_knows(&c2, "id-0").await?;
+    let replaced = "SELECT count(*) FROM covenant_log.batch WHERE position < 1::bigint << 41";
+    eventually(async || {
+        (log.number(replaced).await? == 0)
+            .then_some(())
+            .context("old batches are left")
+    })
+    .await?;
+    lose(&mut c2)?;
+    c1.restart().await?;
+    need(&c1, "SUSPECT").await?;
+    c1.json(0, "tx get id-0").await?.has("outcome=ABORTED")
 }

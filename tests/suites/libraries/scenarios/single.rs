@@ -154,7 +154,12 @@ async fn cancel_the_wait_for_a_standby(
     stage.shop.settles().await
 }
 
+/// While there is one, the server speaks German, so that no library can rely on the text of its warning.
 pub(super) async fn name_standbys(orders: &Database, names: &str) -> Result<()> {
+    let language = if names.is_empty() { "C" } else { "de_DE.utf8" };
+    orders
+        .admin(&format!("ALTER SYSTEM SET lc_messages = '{language}'"))
+        .await?;
     orders
         .admin(&format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'"))
         .await?;

@@ -108,7 +108,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         say(&format!("only the first {listed} of {total} problems are listed"));
     }
     if let Some(step) = step.filter(|_| !args.output.is_for_programs()) {
-        say(step.what);
+        say(&step.what);
         step.commands.iter().for_each(|one| say(&format!("next: {one}")));
     }
     Ok(Exit::done_if(answer.total_needs == 0))

@@ -82,7 +82,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page> {
     // The problems above are shown even if this fails.
     if let Ok(Some(step)) = next_step(&visit.session.client, &status, "").await {
         let commands = Block::Commands(step.commands.join("\n"));
-        page = page.with(Section::new("The next step").text(step.what).with(commands));
+        page = page.with(Section::new("The next step").text(&step.what).with(commands));
     }
     if held > reported.uncounted() {
         let section = Section::new(match status.unconfirmed_aborts {

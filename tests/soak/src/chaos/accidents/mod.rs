@@ -22,7 +22,7 @@ use covenant_tests::faults::clock::{self, Clock};
 use covenant_tests::faults::dice::Dice;
 use covenant_tests::prelude::*;
 use shop::Shop;
-use strikes::{ACCIDENTS, Accident};
+use strikes::{ACCIDENTS, ACCIDENTS_OF_THE_LOG, Accident};
 
 const CLAIMS: &str = "
     explained: while the books are unbalanced, status is red, and reconcile lists exactly the half-done orders, or after two accidents their time
@@ -34,6 +34,8 @@ const CLAIMS: &str = "
 
 struct Run {
     databases: Databases,
+    /// The second coordinator, if the log is in "orders".
+    second: Option<Server>,
     standby: Standby,
     clock: Clock,
     dice: Dice,
@@ -42,15 +44,30 @@ struct Run {
 /// Carries out each accident once, and then random ones until the time is up.
 pub(super) async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
     let clock = Clock::new(&clock::build(directory)?, &directory.join("clock"))?;
-    let governed = |launch| clock.governs(launch);
-    let setup = Setup {
-        coordinator: Some(&governed),
-        ..Setup::default()
+    let alone = Setup::default();
+    let ((orders, stock), standby) = tokio::try_join!(alone.servers(), Standby::new())?;
+    let log = format!("--log={}", orders.url());
+    let launch = |launch: Launch| match options.log_in_postgres {
+        true => (launch.argument("--init").argument(&log))
+            .variable("COVENANT_CLUSTER__ALLOW_ASYNC_STANDBYS", true),
+        false => clock.governs(launch),
     };
-    let (databases, standby) = tokio::try_join!(setup.start(), Standby::new())?;
+    let setup = Setup {
+        coordinator: Some(&launch),
+        ..alone
+    };
+    let databases = setup.start_on(orders, stock).await?;
+    let (second, accidents) = match options.log_in_postgres {
+        true => {
+            let second = databases.coordinator.launch().sibling("c2")?;
+            (Some(second.start().await?), &ACCIDENTS_OF_THE_LOG[..])
+        }
+        false => (None, &ACCIDENTS[..]),
+    };
     let shop = Shop::open(&databases, options.rate).await?;
     let mut run = Run {
         databases,
+        second,
         standby,
         clock,
         dice: Dice::new(options.seed, 0),
@@ -59,10 +76,10 @@ pub(super) async fn carry_through(options: &Options, directory: &Path) -> Result
         ["explained", "losses", "kept", "repaired", "once", "told"].map(|name| Check::among(CLAIMS, name));
     let (began, mut injected) = (Instant::now(), json!({}));
     for round in 0.. {
-        let accident = match ACCIDENTS.get(round) {
+        let accident = match accidents.get(round) {
             _ if checks.iter().any(|check| check.violated > 0) => break,
             Some(accident) => *accident,
-            None if began.elapsed() < options.duration => ACCIDENTS[run.dice.below(ACCIDENTS.len())],
+            None if began.elapsed() < options.duration => accidents[run.dice.below(accidents.len())],
             None => break,
         };
         let played = run.round(&shop, accident, &mut checks).await;
@@ -101,6 +118,9 @@ impl Run {
         let [explained, losses, kept, repaired, once, told] = checks;
         shop.under_load(self.strike(shop, accident)).await?;
         self.strike_at_rest(shop, accident).await?;
+        if accident.takes_the_log_back() {
+            self.reach_suspect().await?;
+        }
         let completes = self.dice.chance(50);
         let listed = eventually(async || self.explains(shop, accident).await).await;
         let Some(halves) = note(explained, accident, listed) else {
@@ -121,12 +141,13 @@ impl Run {
         }
         shop.repeat(&halves);
         // After a lost coordinator, branches stay prepared until the operator decides them.
-        if !accident.loses_the_log() {
+        if !accident.loses_the_log() && !accident.takes_the_log_back() {
             self.databases.nothing_prepared().await?;
             shop.compare_reports(told).await?;
         }
         let repair = async {
             match accident.loses_the_log() {
+                _ if accident.takes_the_log_back() => self.follow_status(shop).await,
                 true => self.recover_from_lost_log(shop, &halves, completes).await,
                 false => self.restore_database(shop, completes).await,
             }

@@ -62,6 +62,44 @@ impl Run {
         Ok(halves)
     }
 
+    /// Accepts a log that has gone back, if `status` asks for that, and waits until the databases are compared.
+    pub(super) async fn reach_suspect(&self) -> Result<()> {
+        let coordinator = &self.databases.coordinator;
+        wait_until("SUSPECT", 3 * WAIT_LIMIT, async || {
+            let hints = coordinator.hints().await?.unwrap_or_default();
+            if let Some(hint) = hints.iter().find(|one| one.starts_with("log accept")) {
+                coordinator.run_hint(hint).await?;
+            }
+            self.databases
+                .json(1, "status")
+                .await?
+                .has("state=SUSPECT joined=2")
+        })
+        .await
+    }
+
+    /// Does what `status` says, and completes the orders that are half done then. Their callers repeat them first.
+    pub(super) async fn follow_status(&self, shop: &Shop) -> Result<()> {
+        shop.has_doubt.set(true);
+        shop.begin_corrections();
+        let correct = async |_: &str| {
+            shop.repeat_again(true);
+            shop.has_repeated().await?;
+            for (id, half) in shop
+                .halves()
+                .await?
+                .iter()
+                .filter(|(_, half)| shop.has_lost(&half.key))
+            {
+                shop.correct_with_key(id, half, true).await?;
+            }
+            Ok(())
+        };
+        self.databases.coordinator.follow_hints(correct).await?;
+        shop.repeat_again(true);
+        shop.sells().await
+    }
+
     /// Decides the branches. What is half done after that is found in the shop's own tables.
     pub(super) async fn recover_from_lost_log(
         &self,

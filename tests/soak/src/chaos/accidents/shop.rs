@@ -163,8 +163,12 @@ impl Shop {
         Ok(())
     }
 
-    /// Waits until every repeat is sent, and some more orders have committed.
-    pub(super) async fn sells(&self) -> Result<()> {
+    pub(super) fn has_lost(&self, key: &String) -> bool {
+        self.lost.borrow().contains(key)
+    }
+
+    /// Waits until every repeat is sent.
+    pub(super) async fn has_repeated(&self) -> Result<()> {
         eventually(async || {
             self.to_repeat
                 .borrow()
@@ -172,7 +176,12 @@ impl Shop {
                 .then_some(())
                 .context("repeats are waiting")
         })
-        .await?;
+        .await
+    }
+
+    /// Waits for that, and until some more orders have committed.
+    pub(super) async fn sells(&self) -> Result<()> {
+        self.has_repeated().await?;
         let enough = self.committed.get() + SOME;
         eventually(async || {
             (self.committed.get() >= enough)

@@ -32,6 +32,12 @@ pub(super) enum Accident {
     Restarts,
     /// Both databases are dumped and loaded while the shop is closed.
     Reload,
+    /// The server of "orders" and of the log fails over to a replica that is behind. The coordinators lose their directories.
+    LogLostWithHost,
+    /// The same with a snapshot of that server, which keeps its timeline.
+    LogFromSnapshot,
+    /// The same failover, while the coordinators go on running.
+    LogBehindReplicas,
 }
 
 pub(super) const ACCIDENTS: [Accident; 11] = [
@@ -48,6 +54,16 @@ pub(super) const ACCIDENTS: [Accident; 11] = [
     Accident::ClockJump,
 ];
 
+/// For a log in the database "orders".
+pub(super) const ACCIDENTS_OF_THE_LOG: [Accident; 6] = [
+    Accident::SynchronousFailover,
+    Accident::LogLostWithHost,
+    Accident::RestoredTables,
+    Accident::LogFromSnapshot,
+    Accident::RestoredSnapshot,
+    Accident::LogBehindReplicas,
+];
+
 impl Accident {
     pub(super) fn is_lossless(self) -> bool {
         matches!(
@@ -57,11 +73,24 @@ impl Accident {
     }
 
     pub(super) fn is_double(self) -> bool {
-        matches!(self, Self::LostHost | Self::LostHostWithSnapshot)
+        matches!(
+            self,
+            Self::LostHost | Self::LostHostWithSnapshot | Self::LogLostWithHost | Self::LogFromSnapshot
+        )
     }
 
     pub(super) fn loses_the_log(self) -> bool {
-        self.is_double() || self == Self::LostCoordinator
+        matches!(
+            self,
+            Self::LostHost | Self::LostHostWithSnapshot | Self::LostCoordinator
+        )
+    }
+
+    pub(super) fn takes_the_log_back(self) -> bool {
+        matches!(
+            self,
+            Self::LogLostWithHost | Self::LogFromSnapshot | Self::LogBehindReplicas
+        )
     }
 }
 
@@ -97,6 +126,9 @@ impl Run {
                     coordinator.kill()?;
                 }
                 snapshot.restore(stock).await?;
+            }
+            Accident::LogLostWithHost | Accident::LogFromSnapshot | Accident::LogBehindReplicas => {
+                self.take_the_log_back(shop, accident).await?;
             }
             Accident::LostCoordinator => self.kill_during_a_commit().await?,
             Accident::ClockJump => {
@@ -148,6 +180,36 @@ impl Run {
             }
             _ => Ok(()),
         }
+    }
+
+    async fn take_the_log_back(&mut self, shop: &Shop, accident: Accident) -> Result<()> {
+        let (orders, mut snapshot) = (&self.databases.orders, None);
+        if accident == Accident::LogFromSnapshot {
+            snapshot = Some(Snapshot::of(orders).await?);
+        } else {
+            self.standby.follow(orders, false).await?;
+            self.standby.fall_behind(orders).await?;
+        }
+        shop.sells().await?;
+        // Some of the lost orders then have no proof any more.
+        sleep(Duration::from_millis(self.dice.within(0, 3_000))).await;
+        let members = self.second.iter_mut().chain([&mut self.databases.coordinator]);
+        let mut lost = Vec::from_iter(members.filter(|_| accident.is_double()));
+        for member in &mut lost {
+            member.kill()?;
+            std::fs::remove_dir_all(member.data_dir())?;
+        }
+        match snapshot {
+            Some(snapshot) => snapshot.restore(orders).await?,
+            None => {
+                orders.kill().await?;
+                self.standby.take_over(orders).await?;
+            }
+        }
+        for member in lost {
+            member.restart().await?;
+        }
+        Ok(())
     }
 
     /// Kills the coordinator, if possible while a commit is on its way to "stock".
