@@ -421,7 +421,13 @@ fn report_many(of: impl Fn(usize, &Name) -> (Remains, Evidence)) -> (Desk, usize
             name: &name,
             is_new_copy: is_first,
         });
-        for record in (desk.logs).plan_after(&desk.losses, &own, own.has_attempt, reporter, &mut compared) {
+        for record in (desk.logs).plan_after(
+            &desk.losses,
+            &own,
+            &|log, place, _| (own.has_attempt)(log, place),
+            reporter,
+            &mut compared,
+        ) {
             assert!(is_first, "{record:?}");
             written += 1 + record.loss.as_ref().unwrap().participants.len();
             desk.losses.apply(record);
