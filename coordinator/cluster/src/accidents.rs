@@ -155,9 +155,11 @@ impl Member {
         };
         let interrupted =
             || Error::WentBack("writing the log again was interrupted; repeat the command".to_owned());
-        self.wait(self.log.begin_rewrite(seen, beginning))?;
+        // Another member may be uploading, and its batches must then stay.
+        let begun = self.wait(self.log.begin_rewrite(seen, beginning))?;
         // If this try fails, the operator decides about the next, because each one writes the whole log.
         lock(&self.witness).accepted = None;
+        (begun.rewrite == Some(beginning)).ok_or_else(interrupted)?;
         while let Some(postgres) = self.log.postgres()
             && self.wait(postgres.delete_uploads_below(beginning.offset))?
         {}

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use covenant_journal::{ImageError, Journal, Options, open_store, set_role};
 
-use crate::log::{Closure, Cursor, Log, State, Unchecked, WENT_BACK, moved_to};
+use crate::log::{Closure, Cursor, DoubtedEnd, Log, State, Unchecked, WENT_BACK, moved_to};
 use crate::replica::{Position, audit_once, decode, each_batch, place};
 use crate::store::Change;
 use crate::{Error, REPLICA_ROLE, Replica, Settings, end, fold};
@@ -131,8 +131,8 @@ impl Copier {
         }
         place(&replica, end)?;
         let uploaded = if fits { end } else { beginning };
-        let unchecked = end::read(directory)?.map(|last| Unchecked {
-            end: Some(last),
+        let unchecked = end::read(directory)?.map(|end| Unchecked {
+            end: Some(end),
             ..Unchecked::default()
         });
         let state = self.wait(self.log.finish_copy(uploaded, end, unchecked))?;
@@ -272,8 +272,9 @@ impl Copier {
         journal.close()?;
         // No coordinator runs, so nobody knows whether PostgreSQL was put back from a snapshot (H13).
         let is_unchecked = self.settings.is_postgres() || state.unchecked.is_some();
-        let doubted = state.unchecked.and_then(|one| one.end).unwrap_or(last);
-        end::write(directory, is_unchecked.then_some(doubted.min(last)))?;
+        let doubted = state.unchecked.and_then(|one| one.end);
+        let doubted = doubted.unwrap_or(DoubtedEnd::renewed(None, last, [0; 2]));
+        end::write(directory, is_unchecked.then_some(doubted))?;
         let id = claim(directory)?;
         audit_once(&*replica.image, id.as_bytes(), &audit(&id))?;
         Ok(set_role(directory, PLAIN_ROLE)?)

@@ -1,15 +1,16 @@
 //! Says whether the databases must be asked about the end of a log, wherever that log is now (H13).
 //!
 //! A shared log has the doubt in its store. A log that was moved out of PostgreSQL has it in the file `unchecked` of its
-//! directory, which holds the journal's last position at the move.
+//! directory, which holds a [`DoubtedEnd`] as JSON.
 
 use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use covenant_journal::ImageError;
 
+use crate::log::{DoubtedEnd, json};
 use crate::{Error, Tenure, lock};
 
 const FILE: &str = "unchecked";
@@ -25,17 +26,27 @@ enum Place {
 }
 
 impl LogEnd {
-    /// For a journal that was just opened, and ends at `last`. Without a leadership, it is in `directory`. Blocks.
+    /// For a journal that was just opened, and ends at `last`. `starts` has the random bits of its last start,
+    /// and of the one that begins now. Without a leadership, it is in `directory`. Blocks.
     ///
     /// # Errors
-    /// If the directory's file cannot be read.
-    pub fn open(leadership: Option<Arc<Tenure>>, directory: &Path, last: u64) -> Result<Self, Error> {
+    /// If the directory's file cannot be read or written.
+    pub fn open(
+        leadership: Option<Arc<Tenure>>,
+        directory: &Path,
+        last: u64,
+        starts: [u64; 2],
+    ) -> Result<Self, Error> {
         Ok(Self(match leadership {
             Some(leadership) => {
-                leadership.note_end(last);
+                leadership.note_end(last, starts);
                 Place::Store(leadership)
             }
-            None => Place::Directory(directory.to_owned(), Arc::new(read(directory)?.into())),
+            None => {
+                let end = read(directory)?.map(|earlier| DoubtedEnd::renewed(Some(earlier), last, starts));
+                end.map_or(Ok(()), |_| write(directory, end))?;
+                Place::Directory(directory.to_owned(), Arc::new(end.map(|it| it.position).into()))
+            }
         }))
     }
 
@@ -58,16 +69,21 @@ impl LogEnd {
         }
     }
 
-    /// H14: whether the end is known to be lost.
+    /// H15: whether the log is known to have gone back, and has no new lineage for that yet. `suspect` is its record of
+    /// that name, with the participant that has caused it. A new lineage leaves a record without one.
     #[must_use]
-    pub fn is_lost(&self) -> bool {
-        matches!(&self.0, Place::Store(it) if it.unchecked().is_some_and(|one| one.has_lost))
-    }
-
-    /// Whether the log may go back in time with a server of PostgreSQL, or may have done so.
-    #[must_use]
-    pub fn may_go_back(&self) -> bool {
-        self.is_unchecked() || matches!(&self.0, Place::Store(it) if it.member.is_on_postgres())
+    pub fn has_gone_back<Name>(&self, suspect: Option<&(Option<Name>, u64)>) -> bool {
+        let leadership = match &self.0 {
+            Place::Store(leadership) => Some(leadership),
+            Place::Directory(..) => None,
+        };
+        match suspect {
+            Some((None, _)) => false,
+            Some(_) => self.is_unchecked() || leadership.is_some_and(|it| it.member.is_on_postgres()),
+            None => leadership
+                .and_then(|it| it.unchecked())
+                .is_some_and(|one| one.has_lost),
+        }
     }
 
     /// The databases whose agents run in a cluster's process.
@@ -92,10 +108,10 @@ impl LogEnd {
     }
 }
 
-pub(crate) fn read(directory: &Path) -> Result<Option<u64>, Error> {
-    let end = match std::fs::read_to_string(directory.join(FILE)) {
+pub(crate) fn read(directory: &Path) -> Result<Option<DoubtedEnd>, Error> {
+    let end = match std::fs::read(directory.join(FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        text => text.and_then(|text| text.trim().parse().map_err(io::Error::other)),
+        bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
     };
     Ok(Some(end.map_err(|error| {
         ImageError::caused("reading the file unchecked", error)
@@ -103,12 +119,14 @@ pub(crate) fn read(directory: &Path) -> Result<Option<u64>, Error> {
 }
 
 /// Stores the doubt about a directory's log durably, or that there is none.
-pub(crate) fn write(directory: &Path, end: Option<u64>) -> Result<(), Error> {
+pub(crate) fn write(directory: &Path, end: Option<DoubtedEnd>) -> Result<(), Error> {
     let path = directory.join(FILE);
     let store = || {
         if let Some(end) = end {
-            std::fs::write(&path, format!("{end}\n"))?;
-            File::open(&path)?.sync_all()?;
+            let new = path.with_extension("new");
+            std::fs::write(&new, json(&end))?;
+            File::open(&new)?.sync_all()?;
+            std::fs::rename(new, &path)?;
         } else if path.try_exists()? {
             std::fs::remove_file(&path)?;
         }

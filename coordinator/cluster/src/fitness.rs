@@ -21,7 +21,7 @@ impl Member {
         lock(&self.presence).databases.iter().flatten().any(is_other)
     }
 
-    /// An operator has retired this name, so another database may become the log's.
+    /// Lets another database become the log's under this name, because an operator has retired it or the new one is whole.
     pub fn retire_database(&self, name: &str) {
         lock(&self.retired).insert(name.to_owned());
     }
@@ -40,27 +40,14 @@ fn served<'a>(databases: &Databases, wanted: &'a Identities) -> BTreeSet<&'a Str
     wanted.iter().filter(is_served).map(|(name, _)| name).collect()
 }
 
-/// The owner adds its databases to the list. An entry changes or goes only if a standby runs, and all members agree.
-fn updated(mut known: Identities, own: &Databases, others: &[&Databases]) -> Identities {
-    let all_agree =
-        |agrees: &dyn Fn(&Databases) -> bool| !others.is_empty() && others.iter().all(|one| agrees(one));
-    known.retain(|name, _| own.contains_key(name) || !all_agree(&|other| !other.contains_key(name)));
-    for name in own.keys() {
-        if let Some(identity) = reached(own, name)
-            && (!known.contains_key(name) || all_agree(&|other| reached(other, name) == Some(identity)))
-        {
-            known.insert(name.clone(), identity.clone());
-        }
-    }
-    known
-}
-
 /// What an owner knows about its own fitness.
 pub(crate) struct Fitness {
     /// The process that gave it the log on purpose, and so does not get it back.
     giver: Option<u64>,
     /// The databases that it has served in this leadership. If one fails later, it probably does so for every member.
     has_served: BTreeSet<String>,
+    /// The identities that retired names had. They may be about to be replaced, so they are not listed again.
+    retired: Identities,
     /// Since when a standby has been fitter.
     outdone_since: Option<Instant>,
 }
@@ -74,6 +61,7 @@ impl Fitness {
         Self {
             giver: giver.map(|(one, _)| one.process),
             has_served: BTreeSet::new(),
+            retired: Identities::new(),
             outdone_since: None,
         }
     }
@@ -84,17 +72,18 @@ impl Fitness {
             tokio::time::sleep(ANNOUNCE_PERIOD).await;
             let leadership = leadership.upgrade().filter(|it| it.lasts())?;
             let member = &leadership.member;
-            let (retired, own) = (
-                lock(&member.retired).clone(),
-                lock(&member.presence).databases.clone(),
-            );
-            let (changed, fitter) = self.look(member, &own.unwrap_or_default(), &retired);
-            // After a failure, the next look finds the same change.
-            if let Some(databases) = changed {
-                drop(member.log.set_databases(&databases).await);
-            } else {
-                lock(&member.retired).retain(|name| !retired.contains(name));
+            let own = lock(&member.presence).databases.clone().unwrap_or_default();
+            let stored = lock(&member.view).state.databases.clone();
+            for name in std::mem::take(&mut *lock(&member.retired)) {
+                self.retired
+                    .extend(stored.get(&name).map(|identity| (name, identity.clone())));
             }
+            let known = self.updated(stored.clone(), &own);
+            if known != stored {
+                // After a failure, the next look finds the same change.
+                drop(member.log.set_databases(&known).await);
+            }
+            let fitter = self.fitter(member, &own, &known);
             self.outdone_since = fitter.as_ref().and(self.outdone_since.or(Some(Instant::now())));
             if let Some(((address, database), since)) = fitter.zip(self.outdone_since)
                 && since.elapsed() > member.settings.lease()
@@ -108,38 +97,34 @@ impl Fitness {
         }
     }
 
-    /// The list of databases if it must change, and a fitter standby with a database that only it can serve.
-    fn look(
-        &mut self,
-        member: &Member,
-        own: &Databases,
-        retired: &BTreeSet<String>,
-    ) -> (Option<Identities>, Option<(String, String)>) {
-        let (view, none) = (lock(&member.view), Databases::new());
-        let others = Vec::from_iter(view.live_beside(&member.address));
-        let tested = Vec::from_iter(
-            others
-                .iter()
-                .map(|seen| seen.presence.databases.as_ref().unwrap_or(&none)),
-        );
-        let mut known = view.state.databases.clone();
-        known.retain(|name, _| !retired.contains(name));
-        let known = updated(known, own, &tested);
-        let ours = served(own, &known);
+    /// The list without the retired names, and with the owner's new databases if it belongs to the log's site.
+    fn updated(&self, mut known: Identities, own: &Databases) -> Identities {
+        known.retain(|name, identity| self.retired.get(name) != Some(identity));
+        if known.is_empty() || !served(own, &known).is_empty() {
+            for name in own.keys() {
+                if let Some(identity) = reached(own, name).filter(|it| self.retired.get(name) != Some(it)) {
+                    known.entry(name.clone()).or_insert_with(|| identity.clone());
+                }
+            }
+        }
+        known
+    }
+
+    /// The address of a fitter standby, and a database that only it can serve.
+    fn fitter(&mut self, member: &Member, own: &Databases, known: &Identities) -> Option<(String, String)> {
+        let ours = served(own, known);
         self.has_served.extend(ours.iter().copied().cloned());
-        let gain = |(seen, databases): (&&Seen, &&Databases)| {
-            let theirs = served(databases, &known);
-            let is_lacked = |name: &&&String| {
-                !self.has_served.contains(**name) && own.get(**name) != Some(&Access::Untested)
-            };
-            let may_take = seen.presence.can_take_over && Some(seen.presence.process) != self.giver;
+        let is_lacked =
+            |name: &&&String| !self.has_served.contains(**name) && own.get(**name) != Some(&Access::Untested);
+        let gain = |Seen { presence, .. }: &Seen| {
+            let theirs = served(presence.databases.as_ref()?, known);
+            let may_take = presence.can_take_over && Some(presence.process) != self.giver;
             let name = theirs
                 .iter()
                 .find(is_lacked)
                 .filter(|_| may_take && theirs.is_superset(&ours))?;
-            Some((seen.presence.address.clone(), (*name).clone()))
+            Some((presence.address.clone(), (*name).clone()))
         };
-        let fitter = others.iter().zip(&tested).find_map(gain);
-        (Some(known).filter(|known| *known != view.state.databases), fitter)
+        lock(&member.view).live_beside(&member.address).find_map(gain)
     }
 }

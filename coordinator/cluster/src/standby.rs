@@ -316,6 +316,11 @@ impl Member {
             after_doubt = seen.is_doubted(),
             "this coordinator owns the log"
         );
+        if self.has_other_databases(seen) {
+            tracing::warn!(
+                "a URL leads to another database than the log's, which delays each takeover; `covenant config check` names it"
+            );
+        }
         lock(&self.witness).own(&owner);
         self.replica.note_source(&state);
         let (members, databases) = (seen.members.clone(), seen.databases.clone());

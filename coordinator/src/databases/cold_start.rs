@@ -18,14 +18,6 @@ const MAX_NAMES: usize = 65_536;
 /// The most names in a message.
 const MAX_NAMED: usize = 5;
 
-/// H15: whether the log is known to have gone back, and has not got a new lineage for that yet.
-pub(crate) fn has_gone_back(end: &LogEnd, machine: &Coordinator) -> bool {
-    match &machine.durable_state().suspect {
-        Some((participant, _)) => participant.is_some() && end.may_go_back(),
-        None => end.is_lost(),
-    }
-}
-
 pub(crate) struct ColdStart {
     pub(crate) end: LogEnd,
     /// The databases' agents that have not shown their proofs yet. Other participants say it all in their Hello.
@@ -48,6 +40,10 @@ impl ColdStart {
 
     pub(crate) fn is_unchecked(&self) -> bool {
         self.end.is_unchecked()
+    }
+
+    pub(crate) fn has_gone_back(&self, machine: &Coordinator) -> bool {
+        self.end.has_gone_back(machine.durable_state().suspect.as_ref())
     }
 
     /// Whether an agent has begun to join under this name while the log was unchecked.
@@ -133,7 +129,7 @@ impl ColdStart {
     pub(crate) fn end_if_asked(&self, machine: &Coordinator) {
         let is_over = match machine.is_suspect() {
             // SUSPECT fences nothing either, and neither does the log after it for the ids of this time.
-            true => machine.durable_state().suspect.is_some() && !has_gone_back(&self.end, machine),
+            true => machine.durable_state().suspect.is_some() && !self.has_gone_back(machine),
             false => self.why_fences_wait(machine).is_none(),
         };
         if is_over {

@@ -25,7 +25,7 @@ use agents::Agents;
 pub(crate) use agents::{
     Database, DatabaseBranch, MAX_REPORTED_BRANCHES, Report, State, Stream, is_prepared, millis, word,
 };
-pub(crate) use cold_start::{ColdStart, has_gone_back};
+pub(crate) use cold_start::ColdStart;
 pub(crate) use holds::Stamper;
 pub(crate) use lookups::Lookup;
 use lookups::Lookups;

@@ -21,9 +21,7 @@ impl Driver {
         {
             self.databases.agents.retire(name);
             self.databases.resources.remove(name);
-            if let Some(leadership) = &self.lifecycle.leadership {
-                leadership.member().retire_database(name.as_str());
-            }
+            self.lifecycle.retire_database(name);
             self.step_losses(|losses, driver| losses.retire(driver.facts(), name));
         }
         self.storage.audit_entry = Some(audit_entry(&self.machine, &command, &by));

@@ -172,8 +172,8 @@ impl Driver {
     fn alarm(&mut self, alarm: &Alarm) {
         let is_whole = |name| self.databases.losses.whole_copy(name).is_some();
         let is_about_name = alarm.code == AlarmCode::LineageChanged && alarm.xid.is_none();
-        if is_about_name && alarm.participant.as_ref().is_some_and(is_whole) {
-            return;
+        if is_about_name && let Some(name) = alarm.participant.as_ref().filter(|name| is_whole(name)) {
+            return self.lifecycle.retire_database(name);
         }
         *self.operators.tally.alarms.entry(alarm.code).or_default() += 1;
         let lines = &mut self.operators.lines;

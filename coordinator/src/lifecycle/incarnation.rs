@@ -23,7 +23,6 @@ use tokio::time::{Instant, timeout};
 use super::restore::renew_lineage;
 use super::standby;
 use crate::config::Retention;
-use crate::databases::has_gone_back;
 use crate::driver::{self, Driver, Handle, Inputs, Phase, Unfinished};
 use crate::monitoring::metrics::Monitor;
 use crate::sagas::http_steps::HttpServices;
@@ -289,7 +288,8 @@ async fn recover(
     let runtime = tokio::runtime::Handle::current();
     let recover = move || {
         let recovered = recovery::recover(&config, &crash, leadership.clone(), indexes)?;
-        if !has_gone_back(&recovered.end, &recovered.machine) {
+        let suspect = recovered.machine.durable_state().suspect.as_ref();
+        if !recovered.end.has_gone_back(suspect) {
             return Ok(recovered);
         }
         recovered.journal.close()?;

@@ -105,7 +105,6 @@ pub(crate) fn recover(
 ) -> Result<Recovered, Error> {
     let opened = open(config, crash, leadership.clone())?;
     let last = opened.journal.next_lsn() - 1;
-    let end = LogEnd::open(leadership.clone(), &config.data_dir, last)?;
     let readers = (opened.archive, opened.journal.sagas());
     let warm = warm.and_then(|warm| warm.follow(readers.clone()).ok());
     let Indexes {
@@ -139,6 +138,17 @@ pub(crate) fn recover(
         return Err(Error::NoLineage { last });
     }
     archive.expire_before(machine.durable_state().retained_since);
+    let earlier = machine
+        .durable_state()
+        .starts
+        .last()
+        .map_or(0, |start| start.bits);
+    let end = LogEnd::open(
+        leadership.clone(),
+        &config.data_dir,
+        last,
+        [earlier, machine.incarnation().bits],
+    )?;
     Ok(Recovered {
         journal: opened.journal,
         leadership,

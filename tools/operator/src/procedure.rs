@@ -27,8 +27,8 @@ const RETIRE: &str =
     "A database lacks commits. If its URL leads to the newest copy that you have, accept that copy.";
 const CLEAR: &str = "The end of the log is lost. If a newer copy exists, start on that one, and if the log was corrupt, \
     first follow the runbook. Otherwise go on with this copy, once no coordinator runs on another.";
-const BRING_BACK: &str =
-    "Bring back the databases and participants above, because the next steps need their evidence.";
+const BRING_BACK: &str = "Bring back the databases and participants above, because the next steps need their evidence. If one is \
+    gone for good, end its name with `covenant participant retire`.";
 const OTHER_LOG: &str = "If this coordinator runs on the wrong directory or URL, stop it and do nothing else. If the other \
     log is lost, go on. ";
 const WAIT: &str = "Wait for up to a minute, until every earlier transaction is past its deadline.";
@@ -39,6 +39,8 @@ const ABORT: &str = "No database shows that these transactions committed. If one
 const BY_HAND: &str = "Decide the remaining branches one by one, by your own tables and logs. The dry run says why each is left.";
 const SETTLE: &str = "List the transactions and the time ranges that a database lacks, and complete them with your own SQL, \
     including their keys. Then settle them. If you undo them instead, give --reversed.";
+const CORRECT: &str =
+    "Correct the data of each branch that is MISMATCH or LOST, and then forget it by its id.";
 const FORGET: &str = "Everything is decided and settled. Delete the proofs that the log does not know.";
 
 /// The next step, if there is such a loss. `endpoint` is the option to add to each command.
@@ -78,10 +80,12 @@ pub async fn next_step(
         .map(need)
         .iter()
         .any(Option::is_some);
-    if let Some(away) = need("FENCES_WAIT").or(need("DATABASE_UNAVAILABLE").filter(|_| has_loss)) {
-        return match Outage::of(away) {
-            Outage::OtherCopy => retire(away),
-            _ => step(BRING_BACK, &["status"]),
+    if need("FENCES_WAIT").is_some() || has_loss && need("DATABASE_UNAVAILABLE").is_some() {
+        let is_other_copy =
+            |one: &&Need| one.code == "DATABASE_UNAVAILABLE" && Outage::of(one) == Outage::OtherCopy;
+        return match status.needs.iter().find(is_other_copy) {
+            Some(need) => retire(need),
+            None => step(BRING_BACK, &["status"]),
         };
     }
     if need("SUSPECT_CLEARED").is_some() {
@@ -96,13 +100,8 @@ pub async fn next_step(
     }
     let has = |state| branches.iter().any(|one| one.state() == state);
     if has(State::Undecided) {
-        let evidence = Evidence::ask(client, branches.iter()).await?;
-        let resolve = |rest| format!("branch resolve --all --all-databases --unchecked {rest} --reason WHY");
-        return match [Action::Commit, Action::Abort].map(|action| applies(action, &branches, &evidence)) {
-            [true, _] => step(COMMIT, &[&resolve("--commit")]),
-            [_, true] => step(ABORT, &["reconcile", &resolve("--abort")]),
-            _ => step(BY_HAND, &[&resolve("--commit --dry-run"), "branch list -o wide"]),
-        };
+        let (what, commands) = decide(&branches, &Evidence::ask(client, branches.iter()).await?);
+        return step(what, &Vec::from_iter(commands.iter().map(String::as_str)));
     }
     if need("COMMITS_LOST").or(need("LOG_REPLACED")).is_some() {
         return step(
@@ -114,8 +113,23 @@ pub async fn next_step(
         );
     }
     match has(State::Unexplained) {
+        // The command for all would forget these too.
+        true if has(State::Mismatch) || has(State::Lost) => step(CORRECT, &["branch list"]),
         true => step(FORGET, &["branch forget --all --all-databases --reason WHY"]),
         false => Ok(None),
+    }
+}
+
+/// The step for the branches that are still prepared.
+fn decide(all: &[DatabaseBranch], evidence: &Evidence) -> (&'static str, Vec<String>) {
+    let resolve = |rest| format!("branch resolve --all --all-databases --unchecked {rest} --reason WHY");
+    match [Action::Commit, Action::Abort].map(|action| applies(action, all, evidence)) {
+        [true, _] => (COMMIT, vec![resolve("--commit")]),
+        [_, true] => (ABORT, vec!["reconcile".into(), resolve("--abort")]),
+        _ => (
+            BY_HAND,
+            vec![resolve("--commit --dry-run"), "branch list -o wide".into()],
+        ),
     }
 }
 

@@ -16,7 +16,7 @@ use crate::postgres::Postgres;
 use crate::store::{self, Fold, Request};
 use crate::{Error, Identities, Settings};
 pub(crate) use state::{
-    Closure, Cursor, Folded, Owner, Presence, State, Unchecked, WENT_BACK, json, moved_to,
+    Closure, Cursor, DoubtedEnd, Folded, Owner, Presence, State, Unchecked, WENT_BACK, json, moved_to,
 };
 use state::{DATABASES, Start, UNFINISHED};
 
@@ -200,18 +200,19 @@ impl Log {
         self.run(request.doubting(unchecked)).await
     }
 
-    /// H13: replaces what is unchecked about the log's end.
-    pub(crate) async fn set_unchecked(
+    /// H13: replaces what is unchecked about the log's end. A late request must not bring back a doubt that has ended.
+    pub(crate) async fn replace_unchecked(
         &self,
         owner: &Owner,
-        unchecked: Option<&Unchecked>,
+        [old, new]: [&Unchecked; 2],
     ) -> Result<State, Error> {
-        let request = Request::as_owner(owner);
-        let request = match unchecked {
-            Some(value) => request.put("state:unchecked", value),
-            None => request.delete("state:unchecked"),
-        };
-        self.run(request).await
+        let request = Request::as_owner(owner).is("state:unchecked", old);
+        self.run(request.put("state:unchecked", new)).await
+    }
+
+    /// H13: ends the doubt.
+    pub(crate) async fn mark_checked(&self, owner: &Owner) -> Result<State, Error> {
+        self.run(Request::as_owner(owner).delete("state:unchecked")).await
     }
 
     /// H1: adds a batch between two cursors.

@@ -174,9 +174,27 @@ pub(crate) struct Unchecked {
     pub(crate) has_lost: bool,
     /// An operator's acceptance, which may not be in the audit log yet.
     pub(crate) audit: Option<Vec<u8>>,
-    /// The journal's last position when the doubt began. No participant is told a position while it lasts.
-    #[serde(default)]
-    pub(crate) end: Option<u64>,
+    /// `None` until an owner has opened the journal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) end: Option<DoubtedEnd>,
+}
+
+/// Where the journal ended when the doubt began. No participant has been told a later position.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct DoubtedEnd {
+    pub(crate) position: u64,
+    /// The random bits of the last start that has kept that rule, and of the start before it.
+    pub(crate) starts: [u64; 2],
+}
+
+impl DoubtedEnd {
+    /// What a start must store that finds the journal ending at `last`. `starts` are the journal's last one and its own.
+    /// An older version tells positions, so the end begins anew if one has started in between.
+    pub(crate) fn renewed(earlier: Option<Self>, last: u64, starts: [u64; 2]) -> Self {
+        let kept = earlier.filter(|it| it.starts.contains(&starts[0]));
+        let position = kept.map_or(last, |it| it.position.min(last));
+        Self { position, starts }
+    }
 }
 
 /// The log at one moment.
@@ -312,5 +330,21 @@ impl TryFrom<Answer> for State {
             }
         }
         Ok(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn h13_the_doubted_end_is_kept_unless_a_start_that_tells_positions_came_between() {
+        let first = DoubtedEnd::renewed(None, 100, [1, 2]);
+        let next = |last, start| DoubtedEnd::renewed(Some(first), last, [start, 9]).position;
+        // That start has run, has died before its first record, has gone back, or was followed by an older version.
+        assert_eq!(
+            [next(130, 2), next(100, 1), next(80, 1), next(130, 3)],
+            [100, 100, 80, 130]
+        );
     }
 }

@@ -13,7 +13,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::{LEAVE_TIMEOUT, Member, Task};
-use crate::log::{Cursor, Owner, State, Unchecked};
+use crate::log::{Cursor, DoubtedEnd, Owner, State, Unchecked};
 use crate::replica::{audit_once, stored, without_position};
 use crate::{Error, lock};
 
@@ -165,42 +165,50 @@ impl Tenure {
         if lock(&self.unchecked).take().is_some() {
             let this = Arc::clone(self);
             let store = async move {
-                this.insist(|| this.member.log.set_unchecked(&this.owner, None))
-                    .await?;
+                this.insist(|| this.member.log.mark_checked(&this.owner)).await?;
                 lock(&this.doubted_end).take()
             };
             self.member.log.runtime.spawn(store);
         }
     }
 
-    /// Stores where the journal of an unchecked log ends, unless an earlier end is stored. Blocks.
-    pub(crate) fn note_end(&self, last: u64) {
-        let Some(mut unchecked) = self.unchecked() else {
-            return;
-        };
-        if unchecked.end.is_none_or(|end| end > last) {
-            unchecked.end = Some(last);
-            self.replace_unchecked(unchecked.clone());
+    /// Stores where the journal of an unchecked log ends. See [`DoubtedEnd::renewed`]. Blocks.
+    pub(crate) fn note_end(&self, last: u64, starts: [u64; 2]) {
+        if let Some(old) = self.unchecked() {
+            let end = DoubtedEnd::renewed(old.end, last, starts);
+            self.replace_unchecked(
+                &old,
+                Unchecked {
+                    end: Some(end),
+                    ..old.clone()
+                },
+            );
+            *lock(&self.doubted_end) = Some(end.position);
         }
-        *lock(&self.doubted_end) = unchecked.end;
     }
 
     /// Moves an operator's acceptance from the store to the audit log, before anything is decided. Blocks.
     pub(crate) fn audit_acceptance(&self) -> Result<(), Error> {
-        if let Some(mut rest) = self.unchecked()
-            && let Some(entry) = rest.audit.take()
+        if let Some(old) = self.unchecked()
+            && let Some(entry) = &old.audit
         {
-            audit_once(self, &entry, &entry)?;
-            self.replace_unchecked(rest);
+            audit_once(self, entry, entry)?;
+            self.replace_unchecked(
+                &old,
+                Unchecked {
+                    audit: None,
+                    ..old.clone()
+                },
+            );
         }
         Ok(())
     }
 
     /// If the store does not take it, the leadership has ended.
-    fn replace_unchecked(&self, unchecked: Unchecked) {
-        let store = || self.member.log.set_unchecked(&self.owner, Some(&unchecked));
+    fn replace_unchecked(&self, old: &Unchecked, new: Unchecked) {
+        let store = || self.member.log.replace_unchecked(&self.owner, [old, &new]);
         self.member.wait(self.insist(store));
-        *lock(&self.unchecked) = Some(unchecked);
+        *lock(&self.unchecked) = Some(new);
     }
 
     /// Releases the log, so that no standby waits for the lease. `successor` is an address, or empty for any member.
@@ -214,7 +222,7 @@ impl Tenure {
             let release = async {
                 // The write of `mark_checked` ends with the leadership, so it may not have happened.
                 if self.began_unchecked && !self.is_unchecked() {
-                    self.member.log.set_unchecked(&self.owner, None).await?;
+                    self.member.log.mark_checked(&self.owner).await?;
                 }
                 self.member.log.renew(&self.owner, &released).await
             };

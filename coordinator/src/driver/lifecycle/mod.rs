@@ -62,6 +62,13 @@ impl Lifecycle {
         }
     }
 
+    /// Lets another database take this name in the list that a cluster keeps (H10).
+    pub(super) fn retire_database(&self, name: &covenant_rules::Name) {
+        if let Some(leadership) = &self.leadership {
+            leadership.member().retire_database(name.as_str());
+        }
+    }
+
     pub(crate) fn check_not_stopping(&self) -> Result<(), Status> {
         self.stop_at.map_or(Ok(()), |_| Err(refusal::stopping()))
     }

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::Error;
-use crate::databases::has_gone_back;
 use crate::driver::{Driver, Phase};
 
 /// How long running transactions may take to finish before a standby takes over.
@@ -52,7 +51,7 @@ impl Driver {
     pub(in crate::driver) fn start_again_if_gone_back(&mut self) {
         if self.machine.is_suspect()
             && self.lifecycle.stop_at.is_none()
-            && has_gone_back(&self.cold_start.end, &self.machine)
+            && self.cold_start.has_gone_back(&self.machine)
         {
             let own = |leadership: &Arc<Tenure>| (leadership.member().cluster().answered_by, None);
             self.lifecycle.successor = self.lifecycle.leadership.as_ref().map(own);

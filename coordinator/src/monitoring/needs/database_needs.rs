@@ -134,7 +134,7 @@ impl Needs {
             let detail = format!(
                 "it {lacks} transactions that committed (entries to settle: {count}); `covenant reconcile` lists them"
             );
-            self.add("COMMITS_LOST", &detail, Some(&name), None);
+            self.add_of_database("COMMITS_LOST", || detail.clone(), &name, "");
         }
     }
 

@@ -9,7 +9,7 @@ use std::ops::Bound;
 use covenant_agent::BranchId;
 use covenant_agent::xa::Tag;
 use covenant_losses::LossRecord;
-use covenant_rules::{Lineage, Xid};
+use covenant_rules::{Floor, Lineage, Xid};
 
 use crate::database::{Database, State};
 use crate::excuses::Excuse;
@@ -25,6 +25,8 @@ pub(crate) struct Accidents {
     /// How many records of the log were durable at each of those states.
     pub(crate) log_ends: [Vec<usize>; 2],
     pub(crate) unchecked: Option<Unchecked>,
+    /// The database that has gone back with the log, and its mark then. A mark that rose later excuses nothing.
+    pub(crate) gone_back: Option<(usize, Lineage, Floor)>,
     /// How often another server has taken each database's place.
     pub(crate) servers: [u64; 2],
     /// The database that knows that the log was put back, until its agent has said Hello.
@@ -240,7 +242,10 @@ impl World {
             Excuse::Expired,
         ]);
         let rows = self.databases.iter().filter_map(|one| one.rows.0.get(&id.log));
-        let mark = self.databases[at].marks_of(id.log).low_water;
+        let mark = match self.accidents.0.gone_back {
+            Some((database, log, mark)) if (database, log) == (at, id.log) => mark,
+            _ => self.databases[at].marks_of(id.log).low_water,
+        };
         let mut partners = rows
             .flat_map(|rows| rows.partners.values())
             .filter(|one| one.mark <= mark);

@@ -12,6 +12,8 @@ use crate::world::{Checked, DEADLINE_MS, Phase, Plant, World, lineage, name};
 pub(crate) struct Unchecked {
     /// Where it ended when the doubt began.
     end: Lsn,
+    /// The database that has not gone back.
+    pub(crate) witness: usize,
     /// The databases that have shown their proofs to this start.
     asked: [bool; 2],
 }
@@ -38,16 +40,21 @@ impl World {
     pub(crate) fn go_back(&mut self, at: usize, copy: usize) -> Checked {
         let end = self.accidents.0.log_ends[at][copy];
         self.restore_database(at, copy, true);
+        let log = self.servers[0].machine.lineage();
+        self.accidents.0.gone_back = Some((at, log, self.databases[at].marks_of(log).low_water));
         self.accidents.0.servers[at] += 1;
         (self.backup, self.now) = (None, self.now + DEADLINE_MS + 1);
         self.end_sessions(|process| process.server == 0 || process.database == at)?;
         self.accidents.0.unchecked = Some(Unchecked {
             end: end as Lsn,
+            witness: 1 - at,
             asked: [false; 2],
         });
         self.replace_server(self.servers[0].put_back(end, self.now))?;
         (self.applications.iter_mut()).for_each(|one| one.phase = Phase::Gone);
         self.note_lost_log();
+        // What could cover the loss up must get its chance.
+        self.budget.sweeps += 4;
         self.accidents.0.was_put_back = true;
         // A lost decision that is in no database any more is as if it had never been made.
         let committed = self

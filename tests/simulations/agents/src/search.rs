@@ -37,7 +37,9 @@ pub(crate) fn simulate(
     let mut world = World::new(setup, budget);
     // Each run has its own pace, and its own agent whose requests are slow.
     let (calm, slow) = (random.usize(2..24), random.usize(..4));
-    let healthy_moves = if seed % 16 > 8 && setup.has_accidents {
+    let healthy_moves = if setup.shares_a_server {
+        random.usize(..MAX_MOVES)
+    } else if seed % 16 > 8 && setup.has_accidents {
         random.usize(..MAX_MOVES / 2)
     } else {
         0
@@ -68,8 +70,14 @@ pub(crate) fn simulate(
             moves.retain(|one| matches!(one, Move::Fault(Fault::LoseLog | Fault::Backup | Fault::Restore)));
         }
         let goes_back = |one: &Move| matches!(one, Move::Fault(Fault::GoBack(..)));
-        if moves.iter().any(goes_back) && random.bool() {
+        if moves.iter().any(goes_back) && (seed % 32 == 11 || random.bool()) {
             moves.retain(goes_back);
+        }
+        if let Some(unchecked) = &world.accidents.0.unchecked
+            && random.usize(..40) != 0
+        {
+            let is_witness = |agent: usize| world.agents[agent].database == unchecked.witness;
+            moves.retain(|one| !matches!(one, Move::Connect(agent) if is_witness(*agent)));
         }
         if let Some(mut one) = random.choice(moves) {
             if let Move::Connect(agent) = one

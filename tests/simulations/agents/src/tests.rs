@@ -49,6 +49,8 @@ fn every_planted_bug_is_found() {
         // Beginning near a seed that finds a rare bug only saves time.
         let from = match plant {
             Plant::KeepSecondClaim | Plant::HoldIgnoresLosses => 2_400,
+            Plant::KeepLineage => 2_200,
+            Plant::ForgetDoubtedEnd | Plant::TellProgressUnchecked => 8_600,
             Plant::ProofFirst => 3_400,
             Plant::SettleAfterHello | Plant::SettleAfterTakeover => 5_600,
             Plant::TrustAbandon | Plant::NoFence => 6_300,

@@ -79,13 +79,15 @@ async fn h10_a_coordinator_of_another_site_is_refused_by_the_check_and_gives_the
     let staging = bare
         .sibling("staging")?
         .argument(format!("--database={same_name}"));
-    let staging = staging.start().await?;
+    let extra = site.orders.another("extra").await?;
+    let staging = staging.with_database(&extra).start().await?;
     need(&site.members[0], "STANDBY_LACKS_DATABASE").await?;
     // It takes the log only when nobody else has wanted it for two leases.
     site.members[0].stop_cleanly().await?;
     let stopped = std::time::Instant::now();
     owner(&[staging.launch()]).await?;
     ensure!(stopped.elapsed() > Duration::from_millis(LEASE_MS));
+    eventually(async || describe(&Client::new(&staging.url())?, "extra").await).await?;
     site.members[0].restart().await?;
     staging
         .says(&["hands the log over", "cannot serve the database"])
