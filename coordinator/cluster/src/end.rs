@@ -59,7 +59,7 @@ impl LogEnd {
         }
     }
 
-    /// The last position from before the doubt, until the end of the doubt is durable. A participant that knows a later
+    /// The last position from before the doubt, until the end of the doubt is durable. An agent that knows a later
     /// one has it from a lost part of the log, so none may be told a position meanwhile.
     #[must_use]
     pub fn doubted(&self) -> Option<u64> {

@@ -7,24 +7,36 @@ use std::collections::BTreeSet;
 use std::sync::Weak;
 use std::time::Instant;
 
-use crate::log::State;
+use crate::log::{Presence, State};
 use crate::view::{ANNOUNCE_PERIOD, Seen};
 use crate::{Access, Databases, Identities, Member, Tenure, lock};
 
 impl Member {
-    /// Whether one of this member's URLs leads to another database than the log's, or to one without its tables.
     pub(crate) fn has_other_databases(&self, state: &State) -> bool {
-        let is_other = |(name, access): (&String, &Access)| match (access, state.databases.get(name)) {
-            (Access::Reached(found), wanted @ Some(_)) => found.as_ref() != wanted,
-            _ => false,
-        };
-        lock(&self.presence).databases.iter().flatten().any(is_other)
+        has_others(&lock(&self.presence), &state.databases)
+    }
+
+    /// The address of the standby that gets the log if no operator names one.
+    pub fn successor(&self) -> Option<String> {
+        let (standbys, view) = (self.standbys(), lock(&self.view));
+        let is_ours = |seen: &Seen| !has_others(&seen.presence, &view.state.databases);
+        let mut addresses = standbys.into_iter().map(|one| one.address);
+        addresses.find(|address| view.members.get(address).is_some_and(is_ours))
     }
 
     /// Lets another database become the log's under this name, because an operator has retired it or the new one is whole.
     pub fn retire_database(&self, name: &str) {
         lock(&self.retired).insert(name.to_owned());
     }
+}
+
+/// Whether one of a member's URLs leads to another database than the log's, or to one without its tables.
+fn has_others(member: &Presence, wanted: &Identities) -> bool {
+    let is_other = |(name, access): (&String, &Access)| match (access, wanted.get(name)) {
+        (Access::Reached(found), wanted @ Some(_)) => found.as_ref() != wanted,
+        _ => false,
+    };
+    member.databases.iter().flatten().any(is_other)
 }
 
 fn reached<'a>(databases: &'a Databases, name: &str) -> Option<&'a String> {

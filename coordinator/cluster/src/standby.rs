@@ -268,8 +268,10 @@ impl Member {
     fn is_free(&self, state: &State) -> bool {
         let Some(owner) = &state.owner else { return true };
         let silence = lock(&self.view).owner_silence();
+        let is_of_other_site =
+            owner.released_to.as_ref() != Some(&self.address) && self.has_other_databases(state);
         // An unfit member can still deliver decisions, so it takes the log if no other member does within two leases.
-        if self.replica.is_full() || self.credentials.lapse().is_some() || self.has_other_databases(state) {
+        if self.replica.is_full() || self.credentials.lapse().is_some() || is_of_other_site {
             return silence >= 2 * Duration::from_millis(owner.lease_ms);
         }
         let view = lock(&self.view);

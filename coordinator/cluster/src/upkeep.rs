@@ -41,13 +41,13 @@ async fn renew(leadership: Weak<Tenure>) -> Option<()> {
         let (leadership, sent) = (leadership.upgrade()?, Instant::now());
         let (member, owner) = (Arc::clone(&leadership.member), &leadership.owner);
         if let Some((code, why)) = member.unfitness()
-            && let Some(standby) = member.standbys().first()
+            && let Some(standby) = member.successor()
         {
             tracing::error!(
                 code,
                 "this coordinator hands the log over to a standby, because {why}"
             );
-            leadership.release(&standby.address).await;
+            leadership.release(&standby).await;
         }
         // Count the lease from the try that was answered, so that an outage does not also shorten the next lease.
         let tried = std::sync::Mutex::new(sent);

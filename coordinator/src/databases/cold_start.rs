@@ -1,7 +1,7 @@
 //! Lets fences wait after a *cold start*: one on a log in PostgreSQL whose end no running coordinator has known (H13).
 //!
 //! A lost COMMIT looks like an id that was never used. A fence would then roll back the branches that are still prepared.
-//! So every participant must first have said what it knows about the log's end. Until then none is told how
+//! So every participant must first have said what it knows about the log's end. Until then no agent is told how
 //! far the log has come, because what it has stored is the evidence for a comparison of the databases (A23).
 
 use std::collections::BTreeSet;
@@ -20,6 +20,8 @@ const MAX_NAMED: usize = 5;
 
 pub(crate) struct ColdStart {
     pub(crate) end: LogEnd,
+    /// Whether the agents are told no position and no low-water mark.
+    pub(crate) withholds_progress: bool,
     /// The databases' agents that have not shown their proofs yet. Other participants say it all in their Hello.
     owing: BTreeSet<Name>,
     shown: BTreeSet<Name>,
@@ -31,6 +33,7 @@ impl ColdStart {
     pub(crate) fn new(end: LogEnd) -> Self {
         let [owing, shown, asked] = Default::default();
         Self {
+            withholds_progress: end.doubted().is_some(),
             end,
             owing,
             shown,
@@ -44,11 +47,6 @@ impl ColdStart {
 
     pub(crate) fn has_gone_back(&self, machine: &Coordinator) -> bool {
         self.end.has_gone_back(machine.durable_state().suspect.as_ref())
-    }
-
-    /// Whether an agent has begun to join under this name while the log was unchecked.
-    pub(crate) fn is_agent(&self, name: &Name) -> bool {
-        self.owing.contains(name) || self.shown.contains(name)
     }
 
     pub(crate) fn has_asked(&self, name: &Name) -> bool {

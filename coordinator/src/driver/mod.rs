@@ -93,10 +93,7 @@ impl Driver {
         let keep_alive_ms = config.sessions.keep_alive_interval_ms + config.sessions.keep_alive_timeout_ms;
         let mut databases = Databases::default();
         if let Some(doubted) = recovered.end.doubted() {
-            databases
-                .losses
-                .lost_tail
-                .begin_at(doubted, recovered.journal.durable_lsn());
+            databases.losses.lost_tail.begin_at(doubted);
         }
         Self {
             machine: recovered.machine,
@@ -243,6 +240,7 @@ impl Driver {
             self.update_phase();
             self.hand_over_if_full();
             self.cold_start.end_if_asked(&self.machine);
+            self.tell_agents_once_checked();
         }
         self.step(Event::Tick);
     }

@@ -26,6 +26,10 @@ pub struct LostTail {
     welcomed: BTreeMap<Name, bool>,
     /// The log's last position before this start, and its last one now. `None` until the first record is appended.
     appended: Option<(Lsn, Lsn)>,
+    /// Where the log ended when it became unchecked. No agent has been told of a later record (H13).
+    doubted: Option<Lsn>,
+    /// The names in `welcomed` that are agents'.
+    agents: BTreeSet<Name>,
     /// The agents that have shown a proof whose commit the log lacks, and have not been welcomed since (H13).
     unexplained: BTreeSet<Name>,
 }
@@ -33,6 +37,20 @@ pub struct LostTail {
 impl LostTail {
     /// Notes that this name is an agent's. The log may not know it, if the copy is older than the agent's first session.
     pub fn note_agent(&mut self, machine: &Coordinator, name: &Name) {
+        self.note_participant(machine, name);
+        if self.welcomed.contains_key(name) {
+            self.agents.insert(name.clone());
+        }
+    }
+
+    /// Whether an agent has used this name since this start.
+    #[must_use]
+    pub fn is_agent(&self, name: &Name) -> bool {
+        self.agents.contains(name)
+    }
+
+    /// Treats the position of any other participant as an agent's, except that it may know of every earlier start.
+    pub fn note_participant(&mut self, machine: &Coordinator, name: &Name) {
         if machine.participant(name).is_some() || self.welcomed.len() < MAX_UNKNOWN_NAMES {
             self.welcomed.entry(name.clone()).or_insert(false);
         }
@@ -54,10 +72,18 @@ impl LostTail {
         self.unexplained.remove(name);
     }
 
-    /// The log has been unchecked since it ended at `doubted`, and now ends at `last`. No participant was told of the records
-    /// between them, so they count as this start's (H13).
-    pub fn begin_at(&mut self, doubted: Lsn, last: Lsn) {
-        self.appended = Some((doubted, last));
+    /// Notes that the log has been unchecked since it ended here. For agents, the later records count as this start's.
+    pub fn begin_at(&mut self, doubted: Lsn) {
+        self.doubted = Some(doubted);
+    }
+
+    /// The last position that this participant can know, and the log's last one.
+    fn unseen_by(&self, name: &Name) -> Option<(Lsn, Lsn)> {
+        let (start, last) = self.appended?;
+        Some((
+            self.doubted.filter(|_| self.is_agent(name)).unwrap_or(start),
+            last,
+        ))
     }
 
     /// Notes any record that the coordinator has appended.
@@ -68,16 +94,18 @@ impl LostTail {
     /// Whether an agent can have seen this position only in a part of the log that is lost.
     #[must_use]
     pub fn contains(&self, name: &Name, position: Lsn) -> bool {
-        self.welcomed.get(name) == Some(&false) && self.appended.is_some_and(|(start, _)| position > start)
+        self.welcomed.get(name) == Some(&false)
+            && self.unseen_by(name).is_some_and(|(start, _)| position > start)
     }
 
     /// Corrects a Hello before the machine gets it. The machine compares positions with the log's present end, so what
     /// this start has appended is added to the position of an agent that cannot have seen it.
     pub fn expose(&self, machine: &Coordinator, hello: &mut Hello) {
         let is_first = self.welcomed.get(&hello.name) == Some(&false);
+        let unseen = self.unseen_by(&hello.name);
         let mut positions = hello.positions.iter_mut();
         let own = positions.find(|seen| seen.lineage == machine.lineage());
-        let (Some((start, last)), Some(seen)) = (self.appended, own) else {
+        let (Some((start, last)), Some(seen)) = (unseen, own) else {
             return;
         };
         let known_lost = machine.durable_state().known_lost();

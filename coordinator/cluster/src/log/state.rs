@@ -179,7 +179,7 @@ pub(crate) struct Unchecked {
     pub(crate) end: Option<DoubtedEnd>,
 }
 
-/// Where the journal ended when the doubt began. No participant has been told a later position.
+/// Where the journal ended when the doubt began. No agent has been told a later position.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct DoubtedEnd {
     pub(crate) position: u64,

@@ -13,11 +13,20 @@ use crate::refusal;
 impl Driver {
     /// The low-water mark and the position that this participant may store.
     pub(crate) fn progress_for(&self, name: &Name) -> (Floor, Lsn) {
-        let low_water = || self.feed.losses.low_water(&self.machine, name, unix_millis);
-        match self.cold_start.end.doubted() {
-            None => (low_water(), self.machine.position()),
-            Some(_) if self.cold_start.is_agent(name) => (Floor::default(), 0),
-            Some(_) => (low_water(), 0),
+        if self.cold_start.withholds_progress && self.databases.losses.lost_tail.is_agent(name) {
+            return (Floor::default(), 0);
+        }
+        (
+            self.feed.losses.low_water(&self.machine, name, unix_millis),
+            self.machine.position(),
+        )
+    }
+
+    /// An idle agent must get the position too, because it is about to delete the proofs of its commits in this time.
+    pub(in crate::driver) fn tell_agents_once_checked(&mut self) {
+        if self.cold_start.withholds_progress && self.cold_start.end.doubted().is_none() {
+            self.cold_start.withholds_progress = false;
+            self.tell_agents_the_position();
         }
     }
 

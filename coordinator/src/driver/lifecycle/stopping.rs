@@ -38,7 +38,7 @@ impl Driver {
 
     /// Hands the log to a standby if this server's disk is full.
     pub(in crate::driver) fn hand_over_if_full(&mut self) {
-        let has_standby = |leadership: &Arc<Tenure>| !leadership.member().standbys().is_empty();
+        let has_standby = |leadership: &Arc<Tenure>| leadership.member().successor().is_some();
         if self.lifecycle.stop_at.is_none()
             && self.storage.room.is_full()
             && self.lifecycle.leadership.as_ref().is_some_and(has_standby)
@@ -70,8 +70,8 @@ impl Driver {
     /// From here on Execute is refused. Participants may still join, vote and acknowledge.
     pub(in crate::driver) fn begin_stop(&mut self) {
         let leadership = self.lifecycle.leadership.as_ref();
-        let standby = leadership.and_then(|leadership| leadership.member().standbys().into_iter().next());
-        let standby = standby.map(|standby| (standby.address, None));
+        let standby = leadership.and_then(|leadership| leadership.member().successor());
+        let standby = standby.map(|address| (address, None));
         self.lifecycle.successor = self.lifecycle.successor.take().or(standby);
         if self.lifecycle.successor.is_some() {
             self.lifecycle.drain = self.lifecycle.drain.min(HAND_OVER_DRAIN);

@@ -25,7 +25,10 @@ impl Driver {
                 if let Some(name) = &asked {
                     self.cold_start.before_hello(name);
                     // What this start has appended must not hide the position of any participant (A13).
-                    self.databases.losses.lost_tail.note_agent(&self.machine, name);
+                    self.databases
+                        .losses
+                        .lost_tail
+                        .note_participant(&self.machine, name);
                 }
                 self.databases.losses.lost_tail.expose(&self.machine, &mut hello);
                 self.sessions.open.insert(session, state);

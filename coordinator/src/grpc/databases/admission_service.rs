@@ -147,6 +147,11 @@ impl AdmissionApi {
             is_first: report.first,
         };
         let take = move |driver: &mut Driver| {
+            driver
+                .databases
+                .losses
+                .lost_tail
+                .note_agent(&driver.machine, &name);
             driver.cold_start.expect_proofs(&driver.machine, &name);
             let records =
                 driver.step_losses(|losses, driver| losses.compare_logs(driver.facts(), &name, report));

@@ -75,7 +75,7 @@ impl World {
             unchecked.asked = [false; 2];
             let server = &mut self.servers[0];
             if !forgets_end {
-                (server.beside.0.rules.lost_tail).begin_at(unchecked.end, server.log.len() as Lsn);
+                server.beside.0.rules.lost_tail.begin_at(unchecked.end);
             }
         }
     }

@@ -69,16 +69,7 @@ pub(crate) fn simulate(
         {
             moves.retain(|one| matches!(one, Move::Fault(Fault::LoseLog | Fault::Backup | Fault::Restore)));
         }
-        let goes_back = |one: &Move| matches!(one, Move::Fault(Fault::GoBack(..)));
-        if moves.iter().any(goes_back) && (seed % 32 == 11 || random.bool()) {
-            moves.retain(goes_back);
-        }
-        if let Some(unchecked) = &world.accidents.0.unchecked
-            && random.usize(..40) != 0
-        {
-            let is_witness = |agent: usize| world.agents[agent].database == unchecked.witness;
-            moves.retain(|one| !matches!(one, Move::Connect(agent) if is_witness(*agent)));
-        }
+        favour_going_back(&world, seed, &mut random, &mut moves);
         if let Some(mut one) = random.choice(moves) {
             if let Move::Connect(agent) = one
                 && setup.has_accidents
@@ -91,6 +82,20 @@ pub(crate) fn simulate(
         }
     }
     Ok(world.end()?.seen.0)
+}
+
+/// Takes the log back soon if that is possible, and then keeps the database that knows of the loss away for long.
+fn favour_going_back(world: &World, seed: u64, random: &mut fastrand::Rng, moves: &mut Vec<Move>) {
+    let goes_back = |one: &Move| matches!(one, Move::Fault(Fault::GoBack(..)));
+    if moves.iter().any(goes_back) && (seed % 32 == 11 || random.bool()) {
+        moves.retain(goes_back);
+    }
+    if let Some(unchecked) = &world.accidents.0.unchecked
+        && random.usize(..40) != 0
+    {
+        let is_witness = |agent: usize| world.agents[agent].database == unchecked.witness;
+        moves.retain(|one| !matches!(one, Move::Connect(agent) if is_witness(*agent)));
+    }
 }
 
 fn is_rare(world: &World, one: &Move, slow: usize) -> bool {

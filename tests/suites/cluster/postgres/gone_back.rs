@@ -115,7 +115,7 @@ async fn h15_the_hints_of_status_alone_lead_from_a_restored_server_to_books_that
     shop.nothing_prepared().await?;
     assert_eq!(
         place(&shop, "unproven").await?.unwrap_err().reason(),
-        "ALREADY_COMMITTED"
+        "ALREADY_DONE"
     );
     place(&shop, "later").await??;
     let rows = books(&shop.orders).await?;
@@ -186,4 +186,29 @@ async fn h13_a_log_that_is_copied_out_before_anybody_has_run_on_it_stays_uncheck
     finds_the_loss_late(&mut shop).await?;
     ensure!(!shop.coordinator.data_dir().join("unchecked").exists());
     Ok(())
+}
+
+#[tokio::test]
+async fn h13_an_idle_agent_stores_the_position_of_what_it_committed_while_the_log_was_unchecked() -> Result<()>
+{
+    let mut shop = shop().await?;
+    lose(&mut shop.coordinator)?;
+    shop.stock.stop().await?;
+    shop.coordinator.restart().await?;
+    need(&shop.coordinator, "FENCES_WAIT").await?;
+    let stored = format!(
+        "SELECT log_position FROM covenant_agent.mark WHERE tag = '{}'",
+        covenant_agent::xa::Tag::of(ORDERS)
+    );
+    let before = shop.orders.number(&stored).await?;
+    eventually(async || describe(shop.client(), ORDERS).await).await?;
+    let mut new = shop.begin(WAIT_LIMIT)?;
+    new.prepare(&shop.orders, "SELECT 1").await?;
+    new.execute().await?.is("COMMITTED")?;
+    shop.stock.start().await?;
+    wait_until("a later position", 2 * WAIT_LIMIT, async || {
+        ensure!(shop.orders.number(&stored).await? > before);
+        Ok(())
+    })
+    .await
 }
