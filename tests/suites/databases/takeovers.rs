@@ -192,7 +192,11 @@ async fn h10_a_standby_says_what_it_lacks_goes_last_and_gets_the_log_only_by_for
     eventually(async || c2.exits(0, &hand_over("--to c3")).await).await?;
     complete(&[c2.launch(), c3.launch()]).await?;
     c3.stop_cleanly().await?;
-    c2.exits(0, "tx list").await.map(drop)
+    // Its URL leads to another database, so it first waits for two leases.
+    wait_until("the last standby", 2 * WAIT_LIMIT, async || {
+        c2.exits(0, "tx list").await.map(drop)
+    })
+    .await
 }
 
 #[tokio::test]

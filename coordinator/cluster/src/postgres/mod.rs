@@ -230,7 +230,9 @@ impl Postgres {
         let sessions = Arc::clone(&self.0);
         let turn = Arc::clone(&sessions.calls).acquire_owned().await;
         let call = async move {
-            let result = sessions.call(work).await;
+            // A refused login says nothing about the open connections, which may be all that still works.
+            let connection = sessions.connection().await?;
+            let result = sessions.call(connection, work).await;
             drop(turn);
             if result.is_err() {
                 // The others may lead to a server that is no longer the primary.
@@ -246,15 +248,21 @@ impl Postgres {
 }
 
 impl Sessions {
-    async fn call<T, F>(&self, work: impl FnOnce(Connection) -> F) -> Result<T, String>
+    async fn connection(&self) -> Result<Connection, String> {
+        match std::iter::from_fn(|| lock(&self.idle).pop()).find(|one| !one.is_closed()) {
+            Some(connection) => Ok(connection),
+            None => self.hosts.connect().await.map_err(|why| why.to_string()),
+        }
+    }
+
+    async fn call<T, F>(
+        &self,
+        connection: Connection,
+        work: impl FnOnce(Connection) -> F,
+    ) -> Result<T, String>
     where
         F: Future<Output = (Result<T, tokio_postgres::Error>, Connection)>,
     {
-        let idle = std::iter::from_fn(|| lock(&self.idle).pop()).find(|one| !one.is_closed());
-        let connection = match idle {
-            Some(connection) => connection,
-            None => self.hosts.connect().await.map_err(|why| why.to_string())?,
-        };
         let host = self.hosts.last_good();
         let cancelled = self.hosts.cancelled_waits();
         let before = cancelled.load(Ordering::SeqCst);

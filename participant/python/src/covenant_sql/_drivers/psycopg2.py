@@ -14,7 +14,8 @@ from psycopg2.sql import Composable
 from . import Answer, Commit, PostgresDriver, Report, Status
 
 _MAY_WARN_IN_ANOTHER_LANGUAGE = (
-    "SELECT 1 WHERE current_setting('synchronous_standby_names') <> '' AND current_setting('lc_messages') !~ '^(C|POSIX|en|English)([._]|$)'"
+    "SELECT 1 WHERE current_setting('synchronous_standby_names') <> '' "
+    "AND current_setting('lc_messages') !~ '^(C|POSIX|en|English)([._]|$)'"
 )
 
 
@@ -72,7 +73,7 @@ class Psycopg2(PostgresDriver):
             self.raw.notices = earlier
 
     async def _may_be_cancelled(self, notices: list[str]) -> bool:
-        """Whether one of a commit's notices may say that its wait for a standby was cancelled. psycopg2 has only their texts."""
+        """Whether a commit's notices may say that its wait for a standby was cancelled. psycopg2 has only their texts."""
         if not notices or any("wait for synchronous replication" in notice for notice in notices):
             return bool(notices)
         try:
