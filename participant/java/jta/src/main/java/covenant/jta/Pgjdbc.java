@@ -14,9 +14,11 @@ final class Pgjdbc {
   private static final Method PARAMETER =
       find("org.postgresql.PGConnection", "getParameterStatus", String.class);
 
-  private static final Method SAID = find("org.postgresql.util.PSQLWarning", "getServerErrorMessage");
+  private static final Method SAID =
+      find("org.postgresql.util.PSQLWarning", "getServerErrorMessage");
 
-  private static final Method ROUTINE = find("org.postgresql.util.ServerErrorMessage", "getRoutine");
+  private static final Method ROUTINE =
+      find("org.postgresql.util.ServerErrorMessage", "getRoutine");
 
   private Pgjdbc() {}
 
