@@ -90,7 +90,7 @@
           <configuration>
             <!-- A comment says only what the names do not, so not every parameter has a tag. -->
             <doclint>all,-missing</doclint>
-            <excludePackageNames>covenant.spring.core:covenant.spring.jta:covenant.spring.local</excludePackageNames>
+            <excludePackageNames>covenant.jta.internal.*:covenant.spring.core:covenant.spring.jta:covenant.spring.local</excludePackageNames>
             <failOnWarnings>true</failOnWarnings>
             <detectOfflineLinks>false</detectOfflineLinks>
             <quiet>true</quiet>

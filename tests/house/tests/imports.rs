@@ -104,6 +104,21 @@ const PARTICIPANT: &str = "
     tally:
     waits:";
 
+/// The packages below `covenant.jta.internal` in Java. All but the first may also use the errors of the API.
+const JTA: &str = "
+    support:
+    hooks:
+    text:
+    settings: support
+    protocol: support
+    xa: support protocol
+    transaction: support text settings protocol xa
+    postgres: support text protocol transaction
+    mysql: support text protocol transaction
+    plain: support text protocol xa transaction
+    commit: support protocol transaction postgres plain
+    jdbc: support hooks text settings protocol xa transaction postgres mysql plain";
+
 /// Which files may name the wire types, by crate. Events, consumers and sagas have no other type.
 const WIRE_FILES: &[(&str, &[&str])] = &[
     (
@@ -212,6 +227,29 @@ fn modules_import_only_whom_they_may() -> Result<()> {
     let graphs = graphs()?;
     fits(graphs["coordinator/src/"].clone(), COORDINATOR);
     fits(graphs["participant/src/"].clone(), PARTICIPANT);
+    Ok(())
+}
+
+#[test]
+fn the_packages_of_the_transaction_manager_import_only_whom_they_may() -> Result<()> {
+    let is_error = |class: &str| class.ends_with("Exception") || ["Effect", "Errors"].contains(&class);
+    let mut graph = Graph::new();
+    for source in sources(&[".java"])? {
+        let Some((package, _)) = (source.name.split_once("/jta/internal/")).and_then(|(_, file)| file.split_once('/')) else {
+            continue;
+        };
+        let imports = graph.entry(package.into()).or_default();
+        for mention in source.text.split("covenant.jta.").skip(1) {
+            let mut names = mention.split(|c: char| !c.is_alphanumeric());
+            match (names.next(), names.next()) {
+                (Some("internal"), Some(other)) if other != package => imports.extend([other.into()]),
+                (Some("internal" | "" | "TransactionObserver") | None, _) => {}
+                (Some(class), _) if is_error(class) && package != "support" => {}
+                (Some(class), _) => imports.extend([class.into()]),
+            }
+        }
+    }
+    fits(graph, JTA);
     Ok(())
 }
 

@@ -6,9 +6,7 @@ import covenant.v1.DatabaseOuterClass.GetDatabaseResponse;
 import covenant.v1.DatabaseOuterClass.ReleaseBranchesRequest;
 import covenant.v1.DatabaseOuterClass.ReportFailureRequest;
 import covenant.v1.DatabaseServiceGrpc;
-import covenant.v1.Event.GetFeedRequest;
 import covenant.v1.Event.SubscribeRequest;
-import covenant.v1.EventServiceGrpc;
 import covenant.v1.FailureServiceGrpc;
 import covenant.v1.Lock.Deadlock;
 import covenant.v1.Lock.GetDeadlockRequest;
@@ -19,13 +17,10 @@ import covenant.v1.ResourceServiceGrpc;
 import covenant.v1.Transaction.AbortTransactionRequest;
 import covenant.v1.Transaction.ExecuteRequest;
 import covenant.v1.Transaction.GetTransactionRequest;
-import covenant.v1.Transaction.Wait;
 import covenant.v1.TransactionServiceGrpc;
-import covenant.v1.Types;
 import covenant.v1.Types.Presumption;
 import covenant.v1.Types.TraceContext;
 import io.grpc.Metadata;
-import io.grpc.Status;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
@@ -44,15 +39,10 @@ import java.util.function.Supplier;
  * like a timeout, aborts nothing, and leaves the thread interrupted.
  */
 public final class CovenantClient implements AutoCloseable {
-  /** How much of Execute's timeout is kept to ask for the outcome, if no send was answered. */
-  private static final long LAST_LOOK_NANOS = Duration.ofMillis(500).toNanos();
-
   static {
     Dependencies.checkBriefly();
   }
 
-  private static final Metadata.Key<String> PRESUMPTION =
-      Metadata.Key.of("covenant-presumption", Metadata.ASCII_STRING_MARSHALLER);
   private static final Metadata.Key<String> PROGRAM =
       Metadata.Key.of("covenant-program", Metadata.ASCII_STRING_MARSHALLER);
   private static final Metadata.Key<String> SCAN =
@@ -63,10 +53,11 @@ public final class CovenantClient implements AutoCloseable {
   private final Link link;
   private final Duration timeout;
   private final Supplier<TraceContext> trace;
-  private volatile boolean hasFeed;
+  private final Executions executions;
 
   private CovenantClient(Builder builder) {
     link = new Link(new Dialer(builder.endpoint, builder.credentials));
+    executions = new Executions(link);
     timeout = builder.timeout;
     trace = builder.trace;
   }
@@ -116,72 +107,7 @@ public final class CovenantClient implements AutoCloseable {
     ExecuteRequest traced =
         context == null ? request : request.toBuilder().setTrace(context).build();
     Bounds.check(traced);
-    if (traced.getEventsCount() > 0 && !hasFeed) {
-      left = checkFeed(left);
-    }
-    long lastLook = Math.min(LAST_LOOK_NANOS, left / 8);
-    try {
-      return presumption == Presumption.PRESUMPTION_COMMIT
-          ? sendPresumingCommit(traced, left - lastLook)
-          : send(traced, left - lastLook);
-    } catch (UnansweredException open) {
-      return lookOnceMore(traced, open, lastLook / 2);
-    }
-  }
-
-  private Outcome send(ExecuteRequest request, long timeoutNanos) {
-    return Outcome.of(
-        link.persist((to, until) -> to.calls().execute(request, until), timeoutNanos));
-  }
-
-  /** The presumption applies to a whole stream of calls, so this call does not use the stream. */
-  private Outcome sendPresumingCommit(ExecuteRequest request, long timeoutNanos) {
-    var headers = new Metadata();
-    headers.put(PRESUMPTION, "commit");
-    var method = TransactionServiceGrpc.getExecuteMethod();
-    return Outcome.of(
-        link.persist((to, until) -> to.unary(method, request, headers, until), timeoutNanos)
-            .getTransaction());
-  }
-
-  /** An older coordinator would commit without the events. Returns the time that is left. */
-  private long checkFeed(long timeoutNanos) {
-    long until = System.nanoTime() + timeoutNanos;
-    try {
-      link.ask(
-          EventServiceGrpc.getGetFeedMethod(), GetFeedRequest.getDefaultInstance(), timeoutNanos);
-    } catch (UnansweredException silent) {
-      String why = "nothing was sent, because it is not known whether events would be published: ";
-      throw new NeverSentException(why + silent.getMessage(), silent.getCause());
-    }
-    hasFeed = true;
-    return until - System.nanoTime();
-  }
-
-  private Outcome lookOnceMore(ExecuteRequest request, UnansweredException open, long nanos) {
-    // After ALREADY_EXISTS, the id's outcome is that of other content.
-    if (open.laterRefusal() != null && open.laterRefusal().code() == Status.Code.ALREADY_EXISTS) {
-      return unknown(open);
-    }
-    var lookup =
-        GetTransactionRequest.newBuilder()
-            .setTransactionId(request.getTransactionId())
-            .setCreated(request.getCreated());
-    try {
-      Outcome seen = get(lookup.build(), nanos);
-      if (seen instanceof Outcome.Committed || seen instanceof Outcome.Aborted) {
-        // A lookup does not compare the content, so only the request shows that this is its own.
-        return send(request.toBuilder().setWait(Wait.WAIT_DECIDED).build(), nanos);
-      }
-      // NOT_FOUND says nothing about a send that is still under way.
-      return seen instanceof Outcome.InProgress ? seen : unknown(open);
-    } catch (CovenantException stillOpen) {
-      return unknown(open);
-    }
-  }
-
-  private static Outcome unknown(UnansweredException open) {
-    return new Outcome.Unknown(Types.Transaction.getDefaultInstance(), open.getMessage());
+    return executions.execute(traced, presumption, left);
   }
 
   /** As {@link #get(String, Instant, Duration)}, without a time and with the client's timeout. */
@@ -205,16 +131,7 @@ public final class CovenantClient implements AutoCloseable {
     if (created != null) {
       request.setCreated(Bounds.timestamp(created));
     }
-    return get(request.build(), Bounds.nanos(timeout));
-  }
-
-  private Outcome get(GetTransactionRequest request, long nanos) {
-    try {
-      var method = TransactionServiceGrpc.getGetTransactionMethod();
-      return Outcome.of(link.ask(method, request, nanos).getTransaction());
-    } catch (UnansweredException open) {
-      return unknown(open);
-    }
+    return executions.get(request.build(), Bounds.nanos(timeout));
   }
 
   /**
@@ -234,7 +151,7 @@ public final class CovenantClient implements AutoCloseable {
       var method = TransactionServiceGrpc.getAbortTransactionMethod();
       return Outcome.of(link.order(method, request.build(), timeout.toNanos()).getTransaction());
     } catch (UnansweredException open) {
-      return unknown(open);
+      return Executions.unknown(open);
     }
   }
 

@@ -1,6 +1,7 @@
 package covenant.jta;
 
 import covenant.client.NotRunException;
+import covenant.jta.internal.support.Causes;
 import java.sql.SQLException;
 import java.sql.SQLTransactionRollbackException;
 
@@ -30,7 +31,10 @@ public class AbortedException extends RuntimeException {
     this.reason = code;
   }
 
-  static AbortedException refused(NotRunException refusal) {
+  /**
+   * @hidden
+   */
+  public static AbortedException refused(NotRunException refusal) {
     String why = refusal.getMessage().substring(refusal.reason().length() + ": ".length());
     return new TransactionAbortedException(refusal.reason(), why, refusal);
   }
@@ -50,12 +54,18 @@ public class AbortedException extends RuntimeException {
     return effect;
   }
 
-  AbortedException withReason(String shared) {
+  /**
+   * @hidden
+   */
+  public AbortedException withReason(String shared) {
     reason = shared;
     return this;
   }
 
-  final AbortedException withEffect(Effect other) {
+  /**
+   * @hidden
+   */
+  public final AbortedException withEffect(Effect other) {
     effect = other;
     return this;
   }
@@ -65,7 +75,10 @@ public class AbortedException extends RuntimeException {
     return transactionId;
   }
 
-  AbortedException of(String id) {
+  /**
+   * @hidden
+   */
+  public AbortedException of(String id) {
     if (transactionId.isEmpty() || isApplications) {
       stampedAt = System.nanoTime();
       transactionId = id;
@@ -73,8 +86,12 @@ public class AbortedException extends RuntimeException {
     return this;
   }
 
-  /** Whether it is the application's own conflict, and has ended no transaction since a time. */
-  boolean isUnusedSince(long nanoTime) {
+  /**
+   * Whether it is the application's own conflict, and has ended no transaction since a time.
+   *
+   * @hidden
+   */
+  public boolean isUnusedSince(long nanoTime) {
     if (this instanceof ConflictException && transactionId.isEmpty()) {
       isApplications = true;
       return true;
@@ -82,7 +99,10 @@ public class AbortedException extends RuntimeException {
     return isApplications && stampedAt - nanoTime < 0;
   }
 
-  SQLException forJdbc() {
+  /**
+   * @hidden
+   */
+  public SQLException forJdbc() {
     // Spring and Hibernate turn this type and state into their exceptions for a deadlock.
     return this instanceof ConflictException
         ? new SQLTransactionRollbackException(getMessage(), "40001", this)

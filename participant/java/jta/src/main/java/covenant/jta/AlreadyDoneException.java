@@ -7,7 +7,10 @@ public final class AlreadyDoneException extends AbortedException {
   private final String key;
   private final String earlierId;
 
-  AlreadyDoneException(String key, String earlierId) {
+  /**
+   * @hidden
+   */
+  public AlreadyDoneException(String key, String earlierId) {
     super(
         "ALREADY_DONE",
         "the key '" + key + "' has taken effect in the transaction " + earlierId,

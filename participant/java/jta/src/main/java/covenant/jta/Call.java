@@ -1,5 +1,7 @@
 package covenant.jta;
 
+import covenant.jta.internal.transaction.Core;
+import covenant.jta.internal.transaction.OpenCall;
 import java.net.URI;
 import java.util.Objects;
 
@@ -17,18 +19,12 @@ public final class Call implements AutoCloseable {
   /** The largest response that the library's HTTP hooks and its filter keep in memory. */
   public static final int MAX_BODY_BYTES = 16 << 20;
 
-  /** Where the call began, and so where its work belongs. */
-  final Scope scope;
-
-  final String child = Global.randomHex(16);
-  final String target;
-
   private final Core core;
+  final OpenCall call;
 
-  Call(Core core, Scope scope, String target) {
+  Call(Core core, OpenCall call) {
     this.core = core;
-    this.scope = scope;
-    this.target = target;
+    this.call = call;
   }
 
   /** What the tree of a transaction calls an HTTP request: its host and path. */
@@ -38,7 +34,7 @@ public final class Call implements AutoCloseable {
 
   /** The value of the header covenant-context. */
   public String context() {
-    return core.promotion.context(child);
+    return core.promotion.context(call.child());
   }
 
   /**
@@ -48,7 +44,7 @@ public final class Call implements AutoCloseable {
    * @throws AbortedException if the receipt is missing or wrong, which fails the transaction
    */
   public void accept(String receipt) {
-    core.endCall(this, receipt, true);
+    core.endCall(call, receipt, true);
   }
 
   /**
@@ -57,12 +53,12 @@ public final class Call implements AutoCloseable {
    * @param receipt the header covenant-receipt, or null if there is none
    */
   public void drop(String receipt) {
-    core.endCall(this, receipt, false);
+    core.endCall(call, receipt, false);
   }
 
   /** Fails the transaction unless the call has ended, because its work may have been forgotten. */
   @Override
   public void close() {
-    core.closeCall(this);
+    core.closeCall(call);
   }
 }

@@ -4,6 +4,11 @@ import static java.lang.System.Logger.Level.WARNING;
 
 import covenant.client.CovenantClient;
 import covenant.client.CovenantException;
+import covenant.jta.internal.protocol.Global;
+import covenant.jta.internal.protocol.Limits;
+import covenant.jta.internal.support.Background;
+import covenant.jta.internal.transaction.Core;
+import covenant.jta.internal.transaction.Setup;
 import jakarta.transaction.HeuristicMixedException;
 import java.time.Duration;
 import java.util.Collection;
@@ -13,6 +18,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.concurrent.ConcurrentSkipListMap;
 import javax.sql.DataSource;
 
 /**
@@ -22,6 +28,10 @@ import javax.sql.DataSource;
 public final class Covenant implements AutoCloseable {
   final Setup setup;
   private final CovenantTransactionManager transactions;
+  private final Map<String, CovenantDataSource> sources = new ConcurrentSkipListMap<>();
+
+  /** Null in production. */
+  TestMode testMode;
 
   private Covenant(Builder builder) {
     setup =
@@ -71,11 +81,14 @@ public final class Covenant implements AutoCloseable {
     if (!setup.sources.isEmpty() && !isInTestMode()) {
       CovenantClient.checkDependencies();
     }
-    CovenantDataSource source = new CovenantDataSource(name, pool, resource, transactions, setup);
+    CovenantDataSource source =
+        new CovenantDataSource(
+            name, pool, resource == null ? null : resource.resource, transactions.threads, setup);
     if (resource != null) {
       register(resource);
     }
-    setup.sources.put(name, source);
+    sources.put(name, source);
+    setup.sources.put(name, source.source);
     return source;
   }
 
@@ -107,8 +120,8 @@ public final class Covenant implements AutoCloseable {
     if (!isInTestMode()) {
       CovenantClient.checkDependencies();
     }
-    setup.resources.put(resource.name(), resource);
-    resource.recovery.start();
+    setup.resources.put(resource.name(), resource.resource);
+    resource.resource.recovery.start();
     return resource;
   }
 
@@ -134,12 +147,12 @@ public final class Covenant implements AutoCloseable {
    * @throws AbortedException if there is none
    */
   public CovenantDataSource dataSource(String name) {
-    return setup.source(name);
+    return sources.get(setup.source(name).name());
   }
 
   /** The data sources that were made so far. */
   public Collection<CovenantDataSource> dataSources() {
-    return List.copyOf(setup.sources.values());
+    return List.copyOf(sources.values());
   }
 
   /** The TransactionManager, which is also the UserTransaction and the synchronization registry. */

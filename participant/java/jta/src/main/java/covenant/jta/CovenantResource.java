@@ -1,10 +1,14 @@
 package covenant.jta;
 
+import covenant.jta.internal.transaction.Setup;
+import covenant.jta.internal.xa.Named;
+import covenant.jta.internal.xa.Recovery;
+import covenant.jta.internal.xa.Resource;
+import covenant.jta.internal.xa.ScanConnection;
 import java.util.Objects;
+import java.util.concurrent.Callable;
 import java.util.function.Supplier;
-import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
-import javax.transaction.xa.Xid;
 
 /**
  * A resource manager that has no agent, such as a message broker. The application finishes its
@@ -21,20 +25,29 @@ public final class CovenantResource {
   /** The XAResource of a connection, and what closes that connection. */
   public record Link(XAResource resource, AutoCloseable connection) {}
 
-  final String tag;
-  final Recovery recovery;
-
-  private final String name;
+  final Resource resource;
 
   CovenantResource(String name, Supplier<String> url, Connector connector, Setup setup) {
-    this.name = name;
-    this.tag = Global.tag(name);
-    this.recovery = new Recovery(name, url, connector, setup);
+    Callable<ScanConnection.Link> connect =
+        () -> {
+          Link link = connector.connect();
+          return new ScanConnection.Link(link.resource(), link.connection());
+        };
+    var recovery =
+        new Recovery(
+            name,
+            url,
+            connect,
+            setup.directory,
+            setup.client,
+            setup.background,
+            () -> setup.testMode != null);
+    this.resource = new Resource(name, recovery);
   }
 
   /** The name under which the coordinator and its operators know it. */
   public String name() {
-    return name;
+    return resource.name();
   }
 
   /**
@@ -42,7 +55,7 @@ public final class CovenantResource {
    * enlisted, the abort of a nested transaction fails the whole transaction.
    */
   public XAResource named(XAResource resource) {
-    return new Named(this, Objects.requireNonNull(resource, "resource"), false);
+    return new Named(this.resource, Objects.requireNonNull(resource, "resource"), false);
   }
 
   /**
@@ -50,59 +63,6 @@ public final class CovenantResource {
    * that has not used it can then abort alone.
    */
   public XAResource watched(XAResource resource) {
-    return new Named(this, Objects.requireNonNull(resource, "resource"), true);
-  }
-
-  /** The library calls {@code own} directly. The methods here are for pools that wrap it. */
-  record Named(CovenantResource resource, XAResource own, boolean isWatched) implements XAResource {
-    @Override
-    public void start(Xid xid, int flags) throws XAException {
-      own.start(xid, flags);
-    }
-
-    @Override
-    public void end(Xid xid, int flags) throws XAException {
-      own.end(xid, flags);
-    }
-
-    @Override
-    public int prepare(Xid xid) throws XAException {
-      return own.prepare(xid);
-    }
-
-    @Override
-    public void commit(Xid xid, boolean onePhase) throws XAException {
-      own.commit(xid, onePhase);
-    }
-
-    @Override
-    public void rollback(Xid xid) throws XAException {
-      own.rollback(xid);
-    }
-
-    @Override
-    public void forget(Xid xid) throws XAException {
-      own.forget(xid);
-    }
-
-    @Override
-    public Xid[] recover(int flags) throws XAException {
-      return own.recover(flags);
-    }
-
-    @Override
-    public boolean isSameRM(XAResource other) throws XAException {
-      return own.isSameRM(other instanceof Named named ? named.own : other);
-    }
-
-    @Override
-    public int getTransactionTimeout() throws XAException {
-      return own.getTransactionTimeout();
-    }
-
-    @Override
-    public boolean setTransactionTimeout(int seconds) throws XAException {
-      return own.setTransactionTimeout(seconds);
-    }
+    return new Named(this.resource, Objects.requireNonNull(resource, "resource"), true);
   }
 }

@@ -1,14 +1,16 @@
 package covenant.jta;
 
 import static jakarta.transaction.Status.STATUS_ACTIVE;
-import static jakarta.transaction.Status.STATUS_COMMITTED;
 import static jakarta.transaction.Status.STATUS_MARKED_ROLLBACK;
-import static jakarta.transaction.Status.STATUS_PREPARING;
 import static jakarta.transaction.Status.STATUS_ROLLEDBACK;
 import static jakarta.transaction.Status.STATUS_ROLLING_BACK;
-import static jakarta.transaction.Status.STATUS_UNKNOWN;
 
 import com.google.protobuf.ByteString;
+import covenant.jta.internal.commit.Completion;
+import covenant.jta.internal.transaction.Core;
+import covenant.jta.internal.transaction.Keys;
+import covenant.jta.internal.transaction.Level;
+import covenant.jta.internal.transaction.Scope;
 import covenant.v1.Types.Event;
 import jakarta.transaction.HeuristicMixedException;
 import jakarta.transaction.RollbackException;
@@ -17,10 +19,8 @@ import jakarta.transaction.SystemException;
 import jakarta.transaction.Transaction;
 import java.time.Duration;
 import java.util.List;
-import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Supplier;
 import javax.transaction.xa.XAResource;
 
@@ -37,19 +37,14 @@ public final class CovenantTransaction implements Transaction {
   final CovenantTransactionManager transactions;
   final Scope scope;
 
-  /** The outermost transaction, or this one. Only the root has a status and can be ended. */
+  final Level level;
+  final Lifecycle lifecycle;
+
+  /** The outermost transaction, or this one. Only the root can be ended. */
   final CovenantTransaction root;
-
-  /** In the root, the thread that has suspended the transaction. Otherwise it is null. */
-  volatile Thread suspendedBy;
-
-  private final AtomicBoolean isEnding = new AtomicBoolean();
 
   /** The library ends this transaction after a block or a request. The application may not. */
   private final boolean isManaged;
-
-  private volatile int status = STATUS_ACTIVE;
-  private volatile Throwable callbackFailure;
 
   /** Gives a framework its state back at the resume. It is set while this is suspended. */
   volatile Runnable resumeInFramework;
@@ -61,6 +56,8 @@ public final class CovenantTransaction implements Transaction {
     this.isManaged = isManaged;
     this.scope = core.state.root;
     this.root = this;
+    this.level = new Level(core, scope);
+    this.lifecycle = new Lifecycle(this);
   }
 
   CovenantTransaction(CovenantTransaction parent, Scope scope) {
@@ -70,6 +67,8 @@ public final class CovenantTransaction implements Transaction {
     this.isManaged = true;
     this.scope = scope;
     this.root = parent.root;
+    this.level = new Level(core, scope);
+    this.lifecycle = parent.lifecycle;
   }
 
   /** The id under which the coordinator and its operators know this transaction. */
@@ -95,8 +94,8 @@ public final class CovenantTransaction implements Transaction {
   /** Throws what a callback has thrown after the commit, if {@link Errors} has marked that. */
   @SuppressWarnings("unchecked") // Other languages throw checked exceptions without declaring them.
   public <E extends Throwable> void throwCallbackFailure() throws E {
-    if (root.callbackFailure != null) {
-      throw (E) root.callbackFailure;
+    if (lifecycle.callbackFailure != null) {
+      throw (E) lifecycle.callbackFailure;
     }
   }
 
@@ -210,7 +209,7 @@ public final class CovenantTransaction implements Transaction {
    * @param target its name in the transaction's tree, such as a gRPC method
    */
   public Call call(String target) {
-    return core.openCall(own(), target);
+    return new Call(core, core.openCall(own(), target));
   }
 
   /**
@@ -285,7 +284,7 @@ public final class CovenantTransaction implements Transaction {
   public void commit() throws RollbackException, HeuristicMixedException, UnknownOutcomeException {
     checkUnmanaged();
     try {
-      finish();
+      lifecycle.finish();
     } catch (AbortedException e) {
       RollbackException rolledBack = new RollbackException(e.getMessage());
       rolledBack.initCause(e);
@@ -296,42 +295,7 @@ public final class CovenantTransaction implements Transaction {
   @Override
   public void rollback() {
     checkUnmanaged();
-    abort();
-  }
-
-  /** Commits. In a called service, it prepares the branches and writes the caller's receipt. */
-  void finish() throws HeuristicMixedException, UnknownOutcomeException {
-    beginEnd();
-    int outcome = STATUS_ROLLEDBACK;
-    Exception failure = null;
-    try {
-      beforeCompletion();
-      beginPreparing();
-      // Only an AbortedException shows that nothing took effect.
-      outcome = STATUS_UNKNOWN;
-      completion.finish();
-      // A called service never learns the outcome.
-      outcome = core.child == null ? STATUS_COMMITTED : STATUS_UNKNOWN;
-    } catch (AbortedException e) {
-      outcome = STATUS_ROLLEDBACK;
-      failure = core.state.own(e);
-    } catch (HeuristicMixedException | UnknownOutcomeException e) {
-      failure = e;
-      throw e;
-    } finally {
-      complete(outcome, failure);
-    }
-    if (failure instanceof AbortedException aborted) {
-      completion.checkNoDissent();
-      // The rollback may have found a partial effect.
-      throw Objects.requireNonNullElse(core.state.partialEffect, aborted);
-    }
-  }
-
-  void abort() {
-    beginEnd();
-    status = STATUS_ROLLING_BACK;
-    complete(STATUS_ROLLEDBACK, core.state.failure());
+    lifecycle.abort();
   }
 
   private void checkUnmanaged() {
@@ -342,81 +306,13 @@ public final class CovenantTransaction implements Transaction {
     }
   }
 
-  private void beginEnd() {
-    if (!isEnding.compareAndSet(false, true)) {
-      throw ending();
-    }
-  }
-
-  /** The callbacks may open branches and make calls, so they run in this transaction. */
-  private void beforeCompletion() {
-    CovenantTransaction other = transactions.bind(this);
-    try {
-      for (Synchronization next = nextBefore(); next != null; next = nextBefore()) {
-        try {
-          next.beforeCompletion();
-        } catch (Exception e) {
-          AbortedException explained = core.state.explain(e);
-          String why = "work before the commit, such as a flush, failed: " + e;
-          throw explained != null
-              ? explained.of(core.state.id)
-              : new TransactionAbortedException("BEFORE_COMPLETION_FAILED", why, e);
-        }
-      }
-    } finally {
-      transactions.bind(other);
-    }
-  }
-
-  private Synchronization nextBefore() {
-    core.state.check();
-    checkUnmarked();
-    return scope.synchronizations.nextBefore();
-  }
-
-  private void beginPreparing() {
-    // Under this monitor, setRollbackOnly either precedes the last check or is refused.
-    synchronized (core) {
-      checkUnmarked();
-      status = STATUS_PREPARING;
-    }
-  }
-
-  private void checkUnmarked() {
-    if (scope.isRollbackOnly) {
-      throw new TransactionAbortedException(
-          "ROLLBACK_ONLY", "the transaction was marked for rollback");
-    }
-  }
-
-  private void complete(int outcome, Exception failure) {
-    try {
-      completion.cleanUp();
-    } finally {
-      status = outcome;
-      transactions.unbind(this);
-      Observations.report(core, outcome, failure);
-      callbackFailure = scope.synchronizations.afterCompletion(outcome);
-    }
-  }
-
   boolean isActive() {
-    return root.status == STATUS_ACTIVE;
-  }
-
-  private void checkActive() {
-    if (!isActive()) {
-      throw ending();
-    }
-  }
-
-  private IllegalStateException ending() {
-    return new IllegalStateException("the transaction " + id() + " is ending, or has ended");
+    return lifecycle.status == STATUS_ACTIVE;
   }
 
   @Override
   public int getStatus() {
-    int now = root.status;
+    int now = lifecycle.status;
     return now == STATUS_ACTIVE && (scope.isMarked() || core.state.isDoomed())
         ? STATUS_MARKED_ROLLBACK
         : now;
@@ -426,10 +322,10 @@ public final class CovenantTransaction implements Transaction {
   @Override
   public void setRollbackOnly() {
     synchronized (core) {
-      int now = root.status;
+      int now = lifecycle.status;
       // Frameworks call this while they handle the failure of a transaction that has rolled back.
       if (now != STATUS_ACTIVE && now != STATUS_ROLLING_BACK && now != STATUS_ROLLEDBACK) {
-        throw ending();
+        throw lifecycle.ending();
       }
       scope.heir().isRollbackOnly = true;
     }
@@ -437,7 +333,7 @@ public final class CovenantTransaction implements Transaction {
 
   @Override
   public void registerSynchronization(Synchronization callback) throws RollbackException {
-    checkActive();
+    lifecycle.checkActive();
     if (getStatus() == STATUS_MARKED_ROLLBACK) {
       throw new RollbackException("the transaction " + id() + " is marked for rollback");
     }
@@ -446,7 +342,7 @@ public final class CovenantTransaction implements Transaction {
 
   void register(Synchronization callback, boolean isInterposed) {
     synchronized (core) {
-      checkActive();
+      lifecycle.checkActive();
       if (!scope.isOpen()) {
         throw new IllegalStateException("the nested transaction has ended");
       }
@@ -461,7 +357,7 @@ public final class CovenantTransaction implements Transaction {
    */
   @Override
   public boolean enlistResource(XAResource resource) throws SystemException {
-    checkActive();
+    lifecycle.checkActive();
     core.resources.enlist(resource, getStatus() == STATUS_MARKED_ROLLBACK);
     return true;
   }
@@ -469,7 +365,7 @@ public final class CovenantTransaction implements Transaction {
   /** Returns false if the resource is not enlisted, or if it fails, which fails the transaction. */
   @Override
   public boolean delistResource(XAResource resource, int flag) {
-    checkActive();
+    lifecycle.checkActive();
     return core.resources.delist(resource, flag);
   }
 
@@ -485,6 +381,6 @@ public final class CovenantTransaction implements Transaction {
 
   @Override
   public String toString() {
-    return "the Covenant transaction " + id();
+    return level.toString();
   }
 }

@@ -1,5 +1,18 @@
 package covenant.jta;
 
+import covenant.jta.internal.hooks.ConnectionHook;
+import covenant.jta.internal.hooks.NestingHook;
+import covenant.jta.internal.hooks.SettingsHook;
+import covenant.jta.internal.hooks.ThreadHook;
+import covenant.jta.internal.jdbc.Threads;
+import covenant.jta.internal.protocol.Limits;
+import covenant.jta.internal.settings.Change;
+import covenant.jta.internal.transaction.Branch;
+import covenant.jta.internal.transaction.Core;
+import covenant.jta.internal.transaction.Level;
+import covenant.jta.internal.transaction.Scope;
+import covenant.jta.internal.transaction.Setup;
+import covenant.jta.internal.transaction.Sharing;
 import jakarta.transaction.HeuristicMixedException;
 import jakarta.transaction.InvalidTransactionException;
 import jakarta.transaction.NotSupportedException;
@@ -32,8 +45,31 @@ public final class CovenantTransactionManager
   private volatile NestingHook nestingHook;
   private volatile ThreadHook threadHook;
   volatile ConnectionHook connectionHook;
-  volatile SettingsHook settingsHook = new SettingsHook() {};
+  private volatile SettingsHook settingsHook = new SettingsHook() {};
   private final ThreadLocal<Integer> timeoutS = ThreadLocal.withInitial(() -> 0);
+
+  final Threads threads =
+      new Threads() {
+        @Override
+        public Level current() {
+          return levelOf(getTransaction());
+        }
+
+        @Override
+        public Level levelOf(Transaction transaction) {
+          return transaction == null ? null : ((CovenantTransaction) transaction).level;
+        }
+
+        @Override
+        public ConnectionHook connectionHook() {
+          return connectionHook;
+        }
+
+        @Override
+        public SettingsHook settingsHook() {
+          return settingsHook;
+        }
+      };
 
   CovenantTransactionManager(Setup setup) {
     this.setup = setup;
@@ -90,22 +126,38 @@ public final class CovenantTransactionManager
     beforeRun = check;
   }
 
-  /** Lets a framework take part in nested transactions. It then answers for its sessions too. */
+  /**
+   * Lets a framework take part in nested transactions. It then answers for its sessions too.
+   *
+   * @hidden
+   */
   public void setNestingHook(NestingHook hook) {
     nestingHook = hook;
   }
 
-  /** Lets a framework know of the transactions that it does not begin itself. */
+  /**
+   * Lets a framework know of the transactions that it does not begin itself.
+   *
+   * @hidden
+   */
   public void setThreadHook(ThreadHook hook) {
     threadHook = hook;
   }
 
-  /** Lets a framework's own managers run transactions. Set it before any connection is taken. */
+  /**
+   * Lets a framework's own managers run transactions. Set it before any connection is taken.
+   *
+   * @hidden
+   */
   public void setConnectionHook(ConnectionHook hook) {
     connectionHook = hook;
   }
 
-  /** Lets a framework say how pools set connections up. Set it before any connection is taken. */
+  /**
+   * Lets a framework say how pools set connections up. Set it before any connection is taken.
+   *
+   * @hidden
+   */
   public void setSettingsHook(SettingsHook hook) {
     settingsHook = hook;
   }
@@ -124,7 +176,7 @@ public final class CovenantTransactionManager
   private static void forEachSharing(
       CovenantTransaction transaction, Predicate<DataSource> isMeant, Consumer<Sharing> step) {
     for (Branch branch : transaction == null ? List.<Branch>of() : transaction.core.branches()) {
-      if (isMeant.test(branch.source)) {
+      if (isMeant.test(branch.source.face)) {
         branch.use.lock();
         try {
           step.accept(branch.sharing);
@@ -173,10 +225,10 @@ public final class CovenantTransactionManager
   void abandon(CovenantTransaction managed) {
     CovenantTransaction left = bind(null);
     if (managed.isActive()) {
-      managed.abort();
+      managed.lifecycle.abort();
     }
     if (left != null && left.isActive()) {
-      left.root.abort();
+      left.lifecycle.abort();
     }
   }
 
@@ -230,7 +282,7 @@ public final class CovenantTransactionManager
     }
     CovenantTransaction suspended = bind(null);
     if (suspended != null) {
-      suspended.root.suspendedBy = Thread.currentThread();
+      suspended.core.suspendedBy = Thread.currentThread();
     }
     return suspended;
   }
@@ -253,7 +305,7 @@ public final class CovenantTransactionManager
       throw new InvalidTransactionException(
           suspended + " has ended, or belongs to another transaction manager");
     }
-    ours.root.suspendedBy = null;
+    ours.core.suspendedBy = null;
     bind(ours);
     Runnable resume = ours.resumeInFramework;
     ours.resumeInFramework = null;

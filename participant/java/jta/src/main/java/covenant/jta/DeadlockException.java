@@ -9,7 +9,10 @@ public final class DeadlockException extends ConflictException {
 
   private final boolean waitedForItself;
 
-  DeadlockException(String description, boolean waitedForItself, Throwable cause) {
+  /**
+   * @hidden
+   */
+  public DeadlockException(String description, boolean waitedForItself, Throwable cause) {
     super("DEADLOCK", description, cause);
     this.waitedForItself = waitedForItself;
   }

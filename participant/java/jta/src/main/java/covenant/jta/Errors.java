@@ -1,5 +1,6 @@
 package covenant.jta;
 
+import covenant.jta.internal.support.Causes;
 import jakarta.transaction.HeuristicMixedException;
 import java.sql.SQLException;
 import java.util.Collections;
@@ -13,7 +14,10 @@ import java.util.stream.Stream;
 public final class Errors {
   private record Meaning(String reason, Effect effect) {}
 
-  static final String CALLBACK_FAILED = "CALLBACK_FAILED";
+  /**
+   * @hidden
+   */
+  public static final String CALLBACK_FAILED = "CALLBACK_FAILED";
 
   /** These are the application's own exceptions, which may not allow suppressed ones. */
   private static final Set<Throwable> AFTER_COMMIT =

@@ -1,5 +1,7 @@
 package covenant.jta;
 
+import covenant.jta.internal.protocol.Receipts;
+import covenant.jta.internal.transaction.Core;
 import jakarta.transaction.HeuristicMixedException;
 
 /**
@@ -20,7 +22,7 @@ public final class Joined implements AutoCloseable {
    */
   public String prepare() {
     try {
-      transaction.finish();
+      transaction.lifecycle.finish();
     } catch (HeuristicMixedException | UnknownOutcomeException e) {
       throw new IllegalStateException("a called service failed to commit in test mode", e);
     } finally {

@@ -7,7 +7,10 @@ package covenant.jta;
 public final class KeyInUseException extends AbortedException {
   private static final long serialVersionUID = 1;
 
-  KeyInUseException(Throwable cause) {
+  /**
+   * @hidden
+   */
+  public KeyInUseException(Throwable cause) {
     super(
         "KEY_IN_USE", "another run holds the key, and may have committed; run again later", cause);
     withEffect(Effect.UNKNOWN);

@@ -2,6 +2,12 @@ package covenant.jta;
 
 import static jakarta.transaction.Status.STATUS_ROLLEDBACK;
 
+import covenant.jta.internal.hooks.NestingHook;
+import covenant.jta.internal.transaction.Branch;
+import covenant.jta.internal.transaction.Core;
+import covenant.jta.internal.transaction.Scope;
+import covenant.jta.internal.transaction.Setup;
+import covenant.jta.internal.transaction.State;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -75,7 +81,7 @@ public final class Nested implements AutoCloseable {
     try {
       state.check();
       if (branch.savepoints.error() != null) {
-        throw state.fail(branch.swallowed(branch.savepoints.error()));
+        throw state.fail(branch.errors.swallowed(branch.savepoints.error()));
       }
       branch.enterChildren();
     } finally {
@@ -198,7 +204,7 @@ public final class Nested implements AutoCloseable {
         branches,
         branch -> {
           if (branch.savepoints.error() != null) {
-            failures.add(branch.swallowed(branch.savepoints.error()));
+            failures.add(branch.errors.swallowed(branch.savepoints.error()));
           }
         });
     return failures.isEmpty() ? null : failures.get(0);

@@ -1,5 +1,10 @@
 package covenant.jta;
 
+import covenant.jta.internal.commit.Completion;
+import covenant.jta.internal.protocol.Limits;
+import covenant.jta.internal.transaction.Core;
+import covenant.jta.internal.transaction.Setup;
+import covenant.jta.internal.transaction.State;
 import jakarta.transaction.HeuristicMixedException;
 import java.util.HashMap;
 import java.util.List;
@@ -98,7 +103,7 @@ final class Runs<T, E extends Exception> {
       return;
     }
     for (InDoubt<T> earlier : inDoubt.values()) {
-      UnknownOutcomeException doubt = earlier.completion.remainingDoubt();
+      UnknownOutcomeException doubt = earlier.completion.decision.remainingDoubt();
       if (doubt != null) {
         // As a cause, the last error would reach the application's handler for plain failures.
         doubt.addSuppressed(last);
@@ -123,7 +128,7 @@ final class Runs<T, E extends Exception> {
         InDoubt<T> own = inDoubt.get(e.earlierId());
         return own == null
             ? new Done<>(null, true, e.earlierId(), List.of())
-            : new Done<>(own.value, false, e.earlierId(), own.completion.confirm());
+            : new Done<>(own.value, false, e.earlierId(), own.completion.decision.confirm());
       } catch (KeyInUseException e) {
         if (unknown == null) {
           unknown = new UnknownOutcomeException("KEY_IN_USE", transaction.id(), e.getMessage(), e);
@@ -135,7 +140,7 @@ final class Runs<T, E extends Exception> {
     }
     T value = block.run(transaction);
     try {
-      transaction.finish();
+      transaction.lifecycle.finish();
     } catch (UnknownOutcomeException e) {
       // A new run would find the key on the primary, and report a success.
       if (key == null || e.reason().equals("NOT_REPLICATED")) {

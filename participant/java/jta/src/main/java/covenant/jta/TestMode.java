@@ -1,14 +1,9 @@
 package covenant.jta;
 
-import static java.util.concurrent.TimeUnit.MILLISECONDS;
-import static java.util.concurrent.TimeUnit.NANOSECONDS;
-
 import com.google.protobuf.ByteString;
+import covenant.jta.internal.transaction.TestRecords;
 import covenant.v1.Types.Event;
-import java.util.ArrayList;
-import java.util.HashMap;
 import java.util.List;
-import java.util.Map;
 
 /**
  * Lets an application's tests run without a coordinator and without the agent's tables. Each
@@ -23,19 +18,11 @@ public final class TestMode {
           "org.spockframework.",
           "io.kotest.",
           "org.springframework.test.");
-  private static final int MAX_RECORDS = 1_000_000;
 
   /** What a committed transaction would have sent to a participant. */
   public record Operation(String participant, ByteString operation) {}
 
-  private final List<Event> events = new ArrayList<>();
-  private final List<Operation> operations = new ArrayList<>();
-
-  /** The id of the transaction that has committed with each key. */
-  private final Map<String, String> used = new HashMap<>();
-
-  /** The id of the open transaction that has claimed each key. */
-  private final Map<String, String> held = new HashMap<>();
+  private final TestRecords records = new TestRecords();
 
   private TestMode() {}
 
@@ -55,68 +42,28 @@ public final class TestMode {
           "test mode is not safe against crashes; turn it on only from a test, in its own thread");
     }
     synchronized (covenant.setup) {
-      if (covenant.setup.testMode == null) {
-        covenant.setup.testMode = new TestMode();
+      if (covenant.testMode == null) {
+        covenant.testMode = new TestMode();
+        covenant.setup.testMode = covenant.testMode.records;
       }
-      return covenant.setup.testMode;
+      return covenant.testMode;
     }
   }
 
   /** The events of the committed transactions, oldest first. */
-  public synchronized List<Event> events() {
-    return List.copyOf(events);
+  public List<Event> events() {
+    return records.events();
   }
 
   /** The operations of the committed transactions, oldest first. */
-  public synchronized List<Operation> operations() {
-    return List.copyOf(operations);
+  public List<Operation> operations() {
+    return records.operations().stream()
+        .map(one -> new Operation(one.getKey(), one.getValue()))
+        .toList();
   }
 
   /** Forgets the events, the operations and the used keys. */
-  public synchronized void clear() {
-    events.clear();
-    operations.clear();
-    used.clear();
-  }
-
-  /** Holds the key and returns null, or returns the id of the transaction that used it. */
-  synchronized String claim(String key, String id, long waitMs) {
-    long until = System.nanoTime() + MILLISECONDS.toNanos(waitMs);
-    try {
-      while (held.containsKey(key)) {
-        if (until - System.nanoTime() <= 0) {
-          throw new KeyInUseException(null);
-        }
-        NANOSECONDS.timedWait(this, until - System.nanoTime());
-      }
-    } catch (InterruptedException e) {
-      Thread.currentThread().interrupt();
-      throw new KeyInUseException(e);
-    }
-    if (!used.containsKey(key)) {
-      held.put(key, id);
-    }
-    return used.get(key);
-  }
-
-  synchronized void checkRoom() {
-    if (events.size() + operations.size() + used.size() >= MAX_RECORDS) {
-      throw new TransactionAbortedException(
-          "TOO_LARGE", "test mode has " + MAX_RECORDS + " records; call clear() between tests");
-    }
-  }
-
-  /** The key may be null. */
-  synchronized void committed(String id, String key, Work work) {
-    events.addAll(work.events);
-    work.operations.forEach((to, operation) -> operations.add(new Operation(to, operation)));
-    if (key != null) {
-      used.put(key, id);
-    }
-  }
-
-  synchronized void release(String id) {
-    held.values().remove(id);
-    notifyAll();
+  public void clear() {
+    records.clear();
   }
 }

@@ -3,15 +3,17 @@ package covenant.jta;
 /**
  * What the library throws as an {@link AbortedException}. Spring's web stacks take any error whose
  * class has exactly that simple name for a client that has gone, and may then answer 200.
+ *
+ * @hidden
  */
-final class TransactionAbortedException extends AbortedException {
+public final class TransactionAbortedException extends AbortedException {
   private static final long serialVersionUID = 1;
 
-  TransactionAbortedException(String code, String message) {
+  public TransactionAbortedException(String code, String message) {
     this(code, message, null);
   }
 
-  TransactionAbortedException(String code, String message, Throwable cause) {
+  public TransactionAbortedException(String code, String message, Throwable cause) {
     super(code, message, cause);
   }
 }

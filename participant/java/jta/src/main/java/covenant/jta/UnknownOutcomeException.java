@@ -1,5 +1,6 @@
 package covenant.jta;
 
+import covenant.jta.internal.support.Causes;
 import jakarta.transaction.SystemException;
 
 /**
@@ -12,15 +13,23 @@ public final class UnknownOutcomeException extends SystemException {
   private final String transactionId;
   private final String reason;
 
-  UnknownOutcomeException(String reason, String transactionId, String why, Throwable cause) {
+  /**
+   * @hidden
+   */
+  public UnknownOutcomeException(String reason, String transactionId, String why, Throwable cause) {
     super("the outcome of " + transactionId + " is unknown, and it may have committed: " + why);
     this.transactionId = transactionId;
     this.reason = reason;
     initCause(Causes.shown(why, cause));
   }
 
-  /** For a commit in one phase that got no answer. */
-  static UnknownOutcomeException unconfirmed(String name, String id, String why, Throwable cause) {
+  /**
+   * For a commit in one phase that got no answer.
+   *
+   * @hidden
+   */
+  public static UnknownOutcomeException unconfirmed(
+      String name, String id, String why, Throwable cause) {
     String text =
         "%1$s did not confirm the commit (%2$s). The coordinator cannot tell. Repeat the"
             + " work only under the same key; without one, look for its changes in %1$s once that"

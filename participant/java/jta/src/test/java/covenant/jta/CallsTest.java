@@ -9,6 +9,7 @@ import com.sun.net.httpserver.HttpExchange;
 import com.sun.net.httpserver.HttpServer;
 import covenant.jta.Shop.Driver;
 import covenant.jta.http.HttpCalls;
+import covenant.jta.internal.protocol.Global;
 import covenant.testing.Servers;
 import java.io.IOException;
 import java.net.InetSocketAddress;

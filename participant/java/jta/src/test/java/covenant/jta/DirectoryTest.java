@@ -4,6 +4,8 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import covenant.client.CovenantClient;
+import covenant.jta.internal.protocol.Directory;
+import covenant.jta.internal.support.Background;
 import covenant.v1.DatabaseOuterClass.GetDatabaseRequest;
 import covenant.v1.DatabaseOuterClass.GetDatabaseResponse;
 import covenant.v1.DatabaseServiceGrpc.DatabaseServiceImplBase;

@@ -5,6 +5,14 @@ import static org.junit.jupiter.api.Assertions.assertNotNull;
 import static org.junit.jupiter.api.Assertions.assertNull;
 
 import com.google.protobuf.ByteString;
+import covenant.jta.internal.postgres.Attestations;
+import covenant.jta.internal.protocol.Global;
+import covenant.jta.internal.protocol.Receipts;
+import covenant.jta.internal.protocol.Subtree;
+import covenant.jta.internal.protocol.Work;
+import covenant.jta.internal.protocol.XaId;
+import covenant.jta.internal.text.Endings;
+import covenant.jta.internal.text.SqlText;
 import covenant.v1.DatabaseOuterClass.Receipt;
 import covenant.v1.DatabaseOuterClass.Tree;
 import covenant.v1.DatabaseOuterClass.TreeNode;

@@ -3,6 +3,8 @@ package covenant.jta;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import covenant.jta.Shop.Driver;
+import covenant.jta.internal.support.Background;
+import covenant.jta.internal.support.Lease;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Proxy;

@@ -13,6 +13,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import covenant.client.CovenantClient;
 import covenant.jta.Shop.Driver;
+import covenant.jta.internal.protocol.Global;
 import covenant.testing.Servers;
 import covenant.testing.Tap;
 import jakarta.transaction.HeuristicMixedException;

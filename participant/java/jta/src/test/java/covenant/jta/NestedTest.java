@@ -12,6 +12,8 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import covenant.client.CovenantClient;
 import covenant.jta.Shop.Driver;
+import covenant.jta.internal.protocol.Global;
+import covenant.jta.internal.protocol.Receipts;
 import covenant.testing.Servers;
 import covenant.testing.Tap;
 import covenant.v1.DatabaseOuterClass.Receipt;
@@ -410,7 +412,7 @@ class NestedTest extends WithItems {
               commits(called, "a", child -> commits(child, "b", work));
               commits(called, "c", child -> {});
             });
-    Receipt receipt = Receipts.read(text, call.child);
+    Receipt receipt = Receipts.read(text, call.call.child());
     assertEquals(1, receipt.getEventsCount());
     assertEquals(
         List.of("0  [orders] 0", "1 a [] 0", "2 b [ledger-a, stock] 1", "1 c [] 0"),

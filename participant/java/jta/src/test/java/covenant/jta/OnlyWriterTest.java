@@ -2,6 +2,7 @@ package covenant.jta;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
+import covenant.jta.internal.protocol.Directory;
 import java.sql.Connection;
 import java.sql.DriverManager;
 import java.time.Duration;

@@ -18,6 +18,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import covenant.client.Outcome;
 import covenant.jta.Shop.Driver;
+import covenant.jta.internal.protocol.Global;
 import covenant.testing.Servers;
 import covenant.v1.Types.Heuristic;
 import jakarta.transaction.HeuristicMixedException;

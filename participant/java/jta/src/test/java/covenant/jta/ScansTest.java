@@ -4,6 +4,10 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import covenant.jta.internal.protocol.Directory;
+import covenant.jta.internal.protocol.Global;
+import covenant.jta.internal.protocol.XaId;
+import covenant.jta.internal.xa.Addresses;
 import covenant.testing.Servers;
 import java.util.Set;
 import java.util.concurrent.CountDownLatch;

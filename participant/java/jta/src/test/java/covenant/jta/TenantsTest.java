@@ -6,6 +6,8 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import covenant.jta.Shop.Driver;
+import covenant.jta.internal.jdbc.Recorder;
+import covenant.jta.internal.transaction.Branch;
 import jakarta.transaction.RollbackException;
 import java.lang.reflect.InvocationHandler;
 import java.sql.Connection;

@@ -3,6 +3,7 @@ package covenant.jta;
 import static covenant.jta.Shop.assertCode;
 import static covenant.jta.Shop.assertNoEffect;
 
+import covenant.jta.internal.protocol.Directory;
 import covenant.testing.Servers;
 import java.sql.Connection;
 import java.sql.SQLException;

@@ -9,6 +9,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.zaxxer.hikari.HikariDataSource;
 import covenant.client.CovenantClient;
+import covenant.jta.internal.support.Lease;
 import covenant.testing.Servers;
 import covenant.testing.Tap;
 import java.io.IOException;

@@ -1,6 +1,6 @@
 package covenant.spring.core;
 
-import covenant.jta.ConnectionHook;
+import covenant.jta.internal.hooks.ConnectionHook;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import org.hibernate.FlushMode;

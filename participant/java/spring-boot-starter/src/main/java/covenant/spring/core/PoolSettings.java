@@ -2,7 +2,7 @@ package covenant.spring.core;
 
 import com.zaxxer.hikari.HikariDataSource;
 import com.zaxxer.hikari.HikariPoolMXBean;
-import covenant.jta.SettingsHook;
+import covenant.jta.internal.hooks.SettingsHook;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.List;

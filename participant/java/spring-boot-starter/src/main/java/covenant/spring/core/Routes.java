@@ -1,7 +1,7 @@
 package covenant.spring.core;
 
 import covenant.jta.CovenantDataSource;
-import covenant.jta.SettingsHook;
+import covenant.jta.internal.hooks.SettingsHook;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.Objects;

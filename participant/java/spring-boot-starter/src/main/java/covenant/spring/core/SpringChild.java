@@ -1,6 +1,6 @@
 package covenant.spring.core;
 
-import covenant.jta.NestingHook;
+import covenant.jta.internal.hooks.NestingHook;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionSynchronizationUtils;

@@ -1,6 +1,6 @@
 package covenant.spring.core;
 
-import covenant.jta.ThreadHook;
+import covenant.jta.internal.hooks.ThreadHook;
 import jakarta.transaction.Synchronization;
 import org.springframework.transaction.TransactionStatus;
 

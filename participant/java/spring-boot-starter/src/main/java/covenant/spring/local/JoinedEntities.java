@@ -1,8 +1,8 @@
 package covenant.spring.local;
 
-import covenant.jta.ConnectionHook;
 import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
+import covenant.jta.internal.hooks.ConnectionHook;
 import covenant.spring.core.BoundEntities;
 import covenant.spring.core.Callbacks;
 import covenant.spring.core.HibernateSessions;

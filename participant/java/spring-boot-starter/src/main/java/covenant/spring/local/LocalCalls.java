@@ -1,9 +1,9 @@
 package covenant.spring.local;
 
-import covenant.jta.ConnectionHook;
-import covenant.jta.ConnectionHook.Owner;
 import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
+import covenant.jta.internal.hooks.ConnectionHook;
+import covenant.jta.internal.hooks.ConnectionHook.Owner;
 import covenant.spring.core.RawPools;
 import covenant.spring.core.Routes;
 import java.sql.Connection;

@@ -1,7 +1,7 @@
 package covenant.spring.local;
 
-import covenant.jta.ConnectionHook.Owner;
 import covenant.jta.CovenantTransactionManager;
+import covenant.jta.internal.hooks.ConnectionHook.Owner;
 import covenant.spring.core.Sessions;
 import covenant.spring.core.SpringTransactions;
 

@@ -1,7 +1,7 @@
 package covenant.spring.local;
 
-import covenant.jta.ConnectionHook.Owner;
 import covenant.jta.CovenantTransaction;
+import covenant.jta.internal.hooks.ConnectionHook.Owner;
 import covenant.spring.core.BoundEntities;
 import covenant.spring.core.OwnManager;
 import covenant.spring.core.RawPools;

@@ -1,0 +1,2 @@
+/** The branches of MySQL and MariaDB. */
+package covenant.jta.internal.mysql;

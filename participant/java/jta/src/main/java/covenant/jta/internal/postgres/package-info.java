@@ -1,0 +1,2 @@
+/** The branches of PostgreSQL. */
+package covenant.jta.internal.postgres;

@@ -1,0 +1,2 @@
+/** The formats that all libraries share, and what the coordinator says about the databases. */
+package covenant.jta.internal.protocol;

@@ -1,0 +1,2 @@
+/** Follows the settings by which a connection may choose its tenant. */
+package covenant.jta.internal.settings;

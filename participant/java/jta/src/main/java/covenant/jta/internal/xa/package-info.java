@@ -1,0 +1,2 @@
+/** XA resources, and the scans that finish their branches. */
+package covenant.jta.internal.xa;
