@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"covenant.example/covenant.git/participant/go/internal/sqltext"
 )
 
 const readOnlySavepoint = "covenant_read_only"
@@ -121,7 +123,7 @@ func (i *innerTx) admit(b *branch, query string) *Error {
 		if !slices.Contains(b.inners, i) {
 			return newError(ErrMisuse, "ENDED", "a statement in %s used a Tx that has ended, and was not sent; use a Tx only until its Commit, and inside the block that began it", b.name)
 		}
-		if i.isReadOnly && b.pool.isMySQL && surelyWrites(query) {
+		if i.isReadOnly && b.pool.isMySQL && sqltext.SurelyWrites(query) {
 			return newError(ErrMisuse, "READ_ONLY", "a write in %s used a read-only Tx, and was not sent; begin it without that option", b.name)
 		}
 	}
@@ -133,7 +135,7 @@ func (i *innerTx) admit(b *branch, query string) *Error {
 func (s *statement) forbidWrites(i *innerTx, text string) *Error {
 	p, isPostgres := s.branch.session.(*postgresSession)
 	// That release would also end a savepoint that the statement sets.
-	if i == nil || !i.isReadOnly || !isPostgres || p.failure() != nil || isAboutSavepoint(strings.TrimRight(text, "; \n")) {
+	if i == nil || !i.isReadOnly || !isPostgres || p.failure() != nil || sqltext.IsAboutSavepoint(strings.TrimRight(text, "; \n")) {
 		return nil
 	}
 	s.isReadOnly = true

@@ -2,9 +2,17 @@
 version: v2
 inputs:
   - directory: ../../proto
+    # Only what the library and its users call.
     paths:
-      - ../../proto/covenant/v1
-      - ../../proto/covenant/ledger/v1
+      - ../../proto/covenant/v1/action.proto
+      - ../../proto/covenant/v1/database.proto
+      - ../../proto/covenant/v1/definition.proto
+      - ../../proto/covenant/v1/event.proto
+      - ../../proto/covenant/v1/history.proto
+      - ../../proto/covenant/v1/lock.proto
+      - ../../proto/covenant/v1/saga.proto
+      - ../../proto/covenant/v1/transaction.proto
+      - ../../proto/covenant/v1/types.proto
 plugins:
   - local: [go, tool, protoc-gen-go]
     out: .

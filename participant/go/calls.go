@@ -9,6 +9,7 @@ import (
 
 	"covenant.example/covenant.git/participant/go/covenantv1"
 	"covenant.example/covenant.git/participant/go/internal/testmode"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 // A call is one request to another service. Only the first accept or drop of it has an effect.
@@ -86,7 +87,7 @@ func (c *call) end() (isFirst bool) {
 }
 
 // releaseReceipt has the branches of a receipt rolled back. The receipt may be nil.
-func (t *transaction) releaseReceipt(receipt *covenantv1.Receipt) {
+func (t *transaction) releaseReceipt(receipt *wire.Receipt) {
 	dropped := newWork()
 	_ = dropped.addReceipt(receipt, t.stamp) // addReceipt adds the branches before anything can fail.
 	t.release(dropped)
@@ -144,7 +145,7 @@ func (t *transaction) receipt() (string, *Error) {
 	if failure != nil {
 		return "", failure
 	}
-	receipt := &covenantv1.Receipt{Child: t.child, Events: t.root.work.events, Tree: t.root.tree.forReceipt()}
+	receipt := &wire.Receipt{Child: t.child, Events: t.root.work.events, Tree: t.root.tree.forReceipt()}
 	for _, participant := range slices.Sorted(maps.Keys(operations)) {
 		receipt.Branches = append(receipt.Branches, &covenantv1.Branch{Participant: participant, Operation: operations[participant]})
 	}

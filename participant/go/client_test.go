@@ -9,11 +9,10 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/encoding/protowire"
 
 	"covenant.example/covenant.git/participant/go/client"
 	"covenant.example/covenant.git/participant/go/covenantv1"
-	"covenant.example/covenant.git/participant/go/ledgerv1"
 )
 
 func newClient(t *testing.T, config client.Config) *client.Client {
@@ -22,11 +21,16 @@ func newClient(t *testing.T, config client.Config) *client.Client {
 	return c
 }
 
-func transfer(from, to string, amount int64) []byte {
-	return must(proto.Marshal(&ledgerv1.Operation{Legs: []*ledgerv1.Leg{
-		{Account: from, Direction: ledgerv1.Direction_DIRECTION_DEBIT, Amount: amount, Currency: "THB"},
-		{Account: to, Direction: ledgerv1.Direction_DIRECTION_CREDIT, Amount: amount, Currency: "THB"},
-	}}))
+// transfer encodes an operation of the demo ledger (ledger.proto), with a debit and a credit.
+func transfer(from, to string, amount int64) (operation []byte) {
+	for i, account := range []string{from, to} {
+		leg := protowire.AppendString(protowire.AppendTag(nil, 1, protowire.BytesType), account)
+		leg = protowire.AppendVarint(protowire.AppendTag(leg, 2, protowire.VarintType), uint64(i+1))
+		leg = protowire.AppendVarint(protowire.AppendTag(leg, 3, protowire.VarintType), uint64(amount))
+		leg = protowire.AppendString(protowire.AppendTag(leg, 4, protowire.BytesType), "THB")
+		operation = protowire.AppendBytes(protowire.AppendTag(operation, 1, protowire.BytesType), leg)
+	}
+	return operation
 }
 
 func payment(amount int64, events ...*covenantv1.Event) client.Transaction {
@@ -107,7 +111,7 @@ func TestSQLAndALedgerAndEventsInOneTransaction(t *testing.T) {
 }
 
 func TestAConsumerContinuesWhereItStopped(t *testing.T) {
-	w := newWire(t, strings.TrimPrefix(env(t, "COVENANT_ENDPOINT"), "http://"))
+	w := newTap(t, strings.TrimPrefix(env(t, "COVENANT_ENDPOINT"), "http://"))
 	c, ctx, subject := newClient(t, client.Config{Coordinator: "http://" + w.address}), t.Context(), randomHex(16)
 	publish := func(eventType string) {
 		must(c.Execute(ctx, payment(1, &covenantv1.Event{Type: eventType, Subject: subject})))

@@ -12,6 +12,7 @@ import (
 
 	"covenant.example/covenant.git/participant/go/client"
 	"covenant.example/covenant.git/participant/go/covenantv1"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 const (
@@ -218,7 +219,7 @@ func (t *transaction) execute(ctx context.Context, operations map[string][]byte)
 		if verdict.Code == "DEADLOCK" {
 			detail := strings.TrimPrefix(view.GetReason().GetDetail(), "DEADLOCK: ")
 			deadlock, _ := t.askForDeadlock(ctx)
-			return victimOf(cmp.Or(deadlock, &covenantv1.Deadlock{Description: detail}))
+			return victimOf(cmp.Or(deadlock, &wire.Deadlock{Description: detail}))
 		}
 		return unlessHalfDone(verdict)
 	}
@@ -328,7 +329,7 @@ func (t *transaction) cleanUp() {
 		released := t.release(t.root.work)
 		if isAbandoned {
 			// Only the coordinator can find the branches of a receipt that was lost.
-			t.covenant.inBackground(released, t.id, abandonTimeout, func(ctx context.Context) error { return t.covenant.client.AbandonTransaction(ctx, t.id) })
+			t.covenant.inBackground(released, t.id, abandonTimeout, func(ctx context.Context) error { return wire.CallsOf(t.covenant.client).AbandonTransaction(ctx, t.id) })
 		}
 		if isAbandoned || isVictim || t.isTest {
 			// Other transactions should get their locks before this one runs again.

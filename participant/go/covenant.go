@@ -7,7 +7,7 @@ package covenant
 
 //go:generate buf generate
 //go:generate cp ../outbox/sql/outbox.sql inbox/outbox.sql
-//go:generate sh -c "cd ../../proto && LC_ALL=C sha256sum covenant/ledger/v1/*.proto covenant/v1/*.proto >../participant/go/testdata/proto.sha256"
+//go:generate sh -c "cd ../../proto && LC_ALL=C sha256sum covenant/v1/*.proto >../participant/go/testdata/proto.sha256"
 
 import (
 	"cmp"
@@ -22,9 +22,9 @@ import (
 	"time"
 
 	"covenant.example/covenant.git/participant/go/client"
-	"covenant.example/covenant.git/participant/go/covenantv1"
 	"covenant.example/covenant.git/participant/go/internal/bounds"
 	"covenant.example/covenant.git/participant/go/internal/testmode"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 const (
@@ -158,7 +158,7 @@ func (t *transaction) release(dropped *work) *sync.WaitGroup {
 	}
 	for _, lists := range dropped.listsToRelease(t.stamp) {
 		c.inBackground(calls, t.id, releaseTimeout, func(ctx context.Context) error {
-			return c.client.ReleaseBranches(ctx, &covenantv1.ReleaseBranchesRequest{TransactionId: t.id, Branches: lists})
+			return wire.CallsOf(c.client).ReleaseBranches(ctx, &wire.ReleaseBranchesRequest{TransactionId: t.id, Branches: lists})
 		})
 	}
 	return calls

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"covenant.example/covenant.git/participant/go/covenantv1"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 const (
@@ -28,17 +28,17 @@ func isCancelled(err error) bool {
 	return sqlState(err) == pgCancelled || errorNumber(err) == myCancelled
 }
 
-func victimOf(deadlock *covenantv1.Deadlock) *Error {
+func victimOf(deadlock *wire.Deadlock) *Error {
 	victim := newError(ErrDeadlock, "DEADLOCK", "%s", deadlock.GetDescription())
 	victim.deadlock = deadlock
 	return victim
 }
 
 // askForDeadlock gives nil unless the coordinator says in time that this transaction was a victim.
-func (t *transaction) askForDeadlock(ctx context.Context) (deadlock *covenantv1.Deadlock, isAnswered bool) {
+func (t *transaction) askForDeadlock(ctx context.Context) (deadlock *wire.Deadlock, isAnswered bool) {
 	ctx, cancel := context.WithTimeout(ctx, deadlockTimeout)
 	defer cancel()
-	deadlock, err := t.covenant.client.GetDeadlock(ctx, t.id)
+	deadlock, err := wire.CallsOf(t.covenant.client).GetDeadlock(ctx, t.id)
 	return deadlock, err == nil
 }
 

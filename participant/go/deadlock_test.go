@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"covenant.example/covenant.git/participant/go/covenantv1"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 // cancelled has statements that fail as those do that an agent cancels.
@@ -23,7 +24,7 @@ func (s *shop) pretendCycle(length *atomic.Uint32) {
 			return p.forward()
 		}
 		if length := length.Load(); length > 0 {
-			recast(&covenantv1.GetDeadlockResponse{Deadlock: &covenantv1.Deadlock{Length: length, Description: "A waits for B"}}, p.answer)
+			recast(&wire.GetDeadlockResponse{Deadlock: &wire.Deadlock{Length: length, Description: "A waits for B"}}, p.answer)
 		}
 		return nil
 	})})).client
@@ -115,7 +116,7 @@ func TestACancellationThatNobodyExplainsIsAnOrdinaryConflict(t *testing.T) {
 }
 
 func TestAVictimIsRepeatedFiftyTimes(t *testing.T) {
-	repeats, victim := repetitions{limit: 1}, victimOf(&covenantv1.Deadlock{Length: 2})
+	repeats, victim := repetitions{limit: 1}, victimOf(&wire.Deadlock{Length: 2})
 	for n := 1; n <= 51; n++ {
 		pause, isRepeated := repeats.after(victim, nil)
 		equal(t, []bool{isRepeated, pause <= time.Duration(min(n, 10))*10*time.Millisecond}, []bool{n <= 50, true})

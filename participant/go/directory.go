@@ -10,6 +10,7 @@ import (
 
 	"covenant.example/covenant.git/participant/go/client"
 	"covenant.example/covenant.git/participant/go/internal/answerheader"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 const (
@@ -188,7 +189,7 @@ func (d *directory) fetch(ctx context.Context, database string, timeout time.Dur
 	asking, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var header metadata.MD
-	answer, err := d.client.GetDatabase(answerheader.Into(asking, &header), database)
+	answer, err := wire.CallsOf(d.client).GetDatabase(answerheader.Into(asking, &header), database)
 	if refusal, ok := errors.AsType[*client.Refusal](err); ok && !refusal.IsTransient() {
 		return entry{}, newError(ErrSetup, refusal.Reason, "%s", refusal.Message).from(refusal)
 	} else if errors.Is(err, client.ErrWrongServer) {

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"covenant.example/covenant.git/participant/go/client"
-	"covenant.example/covenant.git/participant/go/covenantv1"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 // The kinds of [Error], for [errors.Is].
@@ -44,7 +44,7 @@ type Error struct {
 	TransactionID string
 	cause         error
 	// deadlock is set for a victim.
-	deadlock *covenantv1.Deadlock
+	deadlock *wire.Deadlock
 	// mayBeVictim is set after a cancelled statement that the coordinator has not explained.
 	mayBeVictim bool
 	// reason is empty unless Reason must return something other than Code.

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 const (
@@ -74,6 +76,6 @@ func (b *branch) report(code string) {
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), reportTimeout)
 		defer cancel()
-		_ = c.client.ReportFailure(ctx, b.name, code) // The application has the error, and the next one is reported again.
+		_ = wire.CallsOf(c.client).ReportFailure(ctx, b.name, code) // The application has the error, and the next one is reported again.
 	}()
 }

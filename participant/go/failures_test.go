@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
-	"covenant.example/covenant.git/participant/go/covenantv1"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 // noteReports returns the URL of a proxy, and the program, the database and the code of each report that reaches it.
@@ -22,7 +22,7 @@ func noteReports(t *testing.T) (string, chan string) {
 		if p.method != "ReportFailure" {
 			return p.forward()
 		}
-		request := &covenantv1.ReportFailureRequest{}
+		request := &wire.ReportFailureRequest{}
 		recast(p.request, request)
 		program := metadata.ValueFromIncomingContext(p.ctx, "covenant-program")
 		reports <- strings.Join(append(program, request.GetDatabase(), request.GetCode()), " ")

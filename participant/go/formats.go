@@ -13,7 +13,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"covenant.example/covenant.git/participant/go/covenantv1"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 // docs/reference/sql-branches.md specifies the formats of this file.
@@ -127,7 +127,7 @@ func readContext(header string) (whole stamp, child string, ok bool) {
 	return stamp{id: found[1], log: found[4], created: created, deadline: deadline}, found[5], true
 }
 
-func writeReceipt(receipt *covenantv1.Receipt) (string, error) {
+func writeReceipt(receipt *wire.Receipt) (string, error) {
 	encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(receipt)
 	header := base64.RawURLEncoding.EncodeToString(encoded)
 	if len(header) > maxReceiptCharacters {
@@ -137,11 +137,11 @@ func writeReceipt(receipt *covenantv1.Receipt) (string, error) {
 }
 
 // readReceipt returns nil if the header is malformed, or belongs to another call.
-func readReceipt(header, child string) *covenantv1.Receipt {
+func readReceipt(header, child string) *wire.Receipt {
 	if len(header) > maxReceiptCharacters {
 		return nil
 	}
-	receipt := &covenantv1.Receipt{}
+	receipt := &wire.Receipt{}
 	if encoded, err := base64.RawURLEncoding.DecodeString(header); err != nil || proto.Unmarshal(encoded, receipt) != nil || receipt.GetChild() != child {
 		return nil
 	}

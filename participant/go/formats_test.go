@@ -12,6 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"covenant.example/covenant.git/participant/go/covenantv1"
+	"covenant.example/covenant.git/participant/go/internal/sqltext"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 func readFile(path string) string {
@@ -40,7 +42,7 @@ func TestVectors(t *testing.T) {
 	full := map[string][]byte{"a": []byte(listPrefix + strings.Repeat("0", maxListsBytes-len(listPrefix)-11))}
 	askForEarlyAnswer(full)
 	equal(t, len(full["a"]), maxListsBytes-11)
-	receipt := &covenantv1.Receipt{
+	receipt := &wire.Receipt{
 		Child:    child,
 		Branches: []*covenantv1.Branch{{Participant: "orders", Operation: whole.writeList(numbers)}},
 		Events:   []*covenantv1.Event{{Type: "OrderPlaced", Subject: "order-17", Data: []byte(`{"id":"??>"}`)}},
@@ -49,17 +51,17 @@ func TestVectors(t *testing.T) {
 	equal(t, readReceipt(vector("receipt"), child), receipt)
 	equal(t, whole.label(), vector("label"))
 
-	root := tree{own: &covenantv1.TreeNode{Participants: []string{"orders"}}}
-	flight := tree{own: &covenantv1.TreeNode{Name: "flight", Events: 1}}
-	flight.adoptCall("airline/book", &covenantv1.Tree{Nodes: []*covenantv1.TreeNode{{Participants: []string{"seats"}}}})
+	root := tree{own: &wire.TreeNode{Participants: []string{"orders"}}}
+	flight := tree{own: &wire.TreeNode{Name: "flight", Events: 1}}
+	flight.adoptCall("airline/book", &wire.Tree{Nodes: []*wire.TreeNode{{Participants: []string{"seats"}}}})
 	root.adopt(flight.whole())
 	equal(t, root.forList(), " "+vector("tree"))
 }
 
 func TestATreeNeverFailsACommit(t *testing.T) {
-	root := tree{own: &covenantv1.TreeNode{}}
+	root := tree{own: &wire.TreeNode{}}
 	equal(t, []any{root.forList() == "", root.forReceipt() == nil}, "[true true]")
-	root.adoptCall("a\xff"+strings.Repeat("ไ", 30), &covenantv1.Tree{Nodes: []*covenantv1.TreeNode{{}, {Depth: 2}}})
+	root.adoptCall("a\xff"+strings.Repeat("ไ", 30), &wire.Tree{Nodes: []*wire.TreeNode{{}, {Depth: 2}}})
 	equal(t, []any{len(root.below), root.below[0].GetName()}, []any{1, "a\uFFFD" + strings.Repeat("ไ", 20)})
 	for range 999 {
 		root.adoptCall("", nil)
@@ -102,19 +104,19 @@ func TestOnlyStatementsThatEndTheTransactionAreFound(t *testing.T) {
 		`SELECT ';COMMIT', 1 AS ";end"`, `SELECT E'\';COMMIT'`, `SELECT '\'`, "SELECT 1 AS a$$", "SELECT $1", "SELECT 'it''s; end'",
 		"DO $a$ BEGIN PERFORM $$;$$; END $a$", "/* /* */ ;COMMIT */ SELECT 1",
 	} {
-		equal(t, endingIn(harmless, false), "")
+		equal(t, sqltext.EndingIn(harmless, false), "")
 		for _, ending := range []string{"COMMIT", "\n end;", "Rollback work", "/**/abort", "PREPARE TRANSACTION 'x'", "commit and chain"} {
-			if text := harmless + ";" + ending + "; SELECT '$$'"; endingIn(text, false) == "" {
+			if text := harmless + ";" + ending + "; SELECT '$$'"; sqltext.EndingIn(text, false) == "" {
 				t.Errorf("nothing was found in %q", text)
 			}
 		}
 	}
-	equal(t, endingIn(`SELECT '\''; COMMIT; SELECT ''`, true), "COMMIT")
+	equal(t, sqltext.EndingIn(`SELECT '\''; COMMIT; SELECT ''`, true), "COMMIT")
 }
 
 func TestGeneratedFilesAreCurrent(t *testing.T) {
 	var sums strings.Builder
-	for _, path := range slices.Concat(must(filepath.Glob("../../proto/covenant/ledger/v1/*.proto")), must(filepath.Glob("../../proto/covenant/v1/*.proto"))) {
+	for _, path := range must(filepath.Glob("../../proto/covenant/v1/*.proto")) {
 		fmt.Fprintf(&sums, "%x  %s\n", sha256.Sum256([]byte(readFile(path))), strings.TrimPrefix(path, "../../proto/"))
 	}
 	isCurrent := slices.Equal(slices.Sorted(strings.Lines(sums.String())), slices.Sorted(strings.Lines(readFile("testdata/proto.sha256"))))

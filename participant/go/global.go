@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"covenant.example/covenant.git/participant/go/internal/sqltext"
 )
 
 const (
@@ -248,7 +250,7 @@ func (b *branch) expect(next string) {
 	b.isUnread = next == unreadable
 	b.isExposed = b.isExposed || b.isUnread
 	if !b.hasQuery && next != "" {
-		b.hasQuery, b.hasWork = isQuery(next), b.hasWork || !isAboutSavepoint(next)
+		b.hasQuery, b.hasWork = sqltext.IsQuery(next), b.hasWork || !sqltext.IsAboutSavepoint(next)
 	}
 }
 
@@ -278,7 +280,7 @@ func (b *branch) afterStatement(ctx context.Context, query string) *Error {
 	if b.told == toldGlobal && !b.isAnnouncedLate {
 		return nil
 	}
-	if b.hasSavepoints = b.hasSavepoints || mentions(query, "savepoint"); b.isAnnouncedLate && mentions(query, "rollback") {
+	if b.hasSavepoints = b.hasSavepoints || sqltext.Mentions(query, "savepoint"); b.isAnnouncedLate && sqltext.Mentions(query, "rollback") {
 		return b.afterRollbackTo(ctx)
 	}
 	return b.announce(ctx)

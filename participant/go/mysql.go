@@ -3,28 +3,12 @@ package covenant
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
-	"github.com/go-sql-driver/mysql"
-)
-
-// The error numbers that docs/reference/sql-branches.md explains, and a few more.
-const (
-	myNoSchema      = 1046
-	myDuplicate     = 1062
-	myNoTable       = 1146
-	myNotRolledBack = 1196
-	myLockTimeout   = 1205
-	myCancelled     = 1317
-	myNoSuchXID     = 1397
-	myWrongXAState  = 1399
-	myOutsideXA     = 1400
-	myLocked        = 3572
+	"covenant.example/covenant.git/participant/go/internal/sqltext"
 )
 
 // Only MariaDB runs the first kind of comment, and only MySQL the second. That saves asking which of them the server is.
@@ -47,12 +31,6 @@ var (
 	sharedLockForm = regexp.MustCompile(`(?i)\bLOCK\s+IN\s+SHARE\s+MODE\b`)
 )
 
-// myEndingConflicts roll back the whole branch, with its savepoints.
-var myEndingConflicts = []uint16{1020, 1213, 1613, 1614, 3101}
-
-// myTimeouts are the settings that a transaction may shorten. They count seconds.
-var myTimeouts = [...]string{"innodb_lock_wait_timeout", "lock_wait_timeout", "wait_timeout"}
-
 // A mysqlSession runs an XA transaction in MySQL or MariaDB. There a failed statement undoes only itself, and the branch could
 // be prepared with half its work. So the session remembers errors, in case the transaction is or becomes global.
 type mysqlSession struct {
@@ -73,30 +51,6 @@ type mysqlSession struct {
 	statements                keptStatements
 }
 
-func errorNumber(err error) uint16 {
-	if said, ok := errors.AsType[*mysql.MySQLError](err); ok {
-		return said.Number
-	}
-	return 0
-}
-
-func explainMySQL(name string, err error) *Error {
-	switch number := errorNumber(err); {
-	case number == myLockTimeout || number == myLocked || slices.Contains(myEndingConflicts, number):
-		return newError(ErrConflict, "CONFLICT", "%v", err).from(err)
-	case number == myWrongXAState:
-		if strings.Contains(err.Error(), "ROLLBACK ONLY") {
-			return newError(ErrConflict, "CONFLICT", "%s has rolled the transaction back after a conflict: %v", name, err).from(err)
-		}
-		return newError(ErrMisuse, "ENDED_BY_APPLICATION", "%s refused a statement that commits by itself, such as DDL or COMMIT, and nothing took effect; run it outside the transaction", name).from(err)
-	}
-	return nil
-}
-
-func (*mysqlSession) isServerError(err error) bool {
-	return errorNumber(err) != 0
-}
-
 func (m *mysqlSession) run(ctx context.Context, query string) error {
 	_, err := m.lease.sql.ExecContext(ctx, query)
 	return err
@@ -115,53 +69,6 @@ func (m *mysqlSession) insertMatching(ctx context.Context, table, row, identity 
 		}
 		return err
 	})
-}
-
-// myVariables names the variables with a timeout's current value, the session's own value, and the value that the library has
-// set. The last is NULL while the timeout is not lowered.
-func myVariables(timeout string) (now, own, ours string) {
-	return "@@session." + timeout, "@covenant_own_" + timeout, "@covenant_" + timeout
-}
-
-// lowering is the statement that shortens the timeouts that are longer than the limits. The caller must send it.
-func (m *mysqlSession) lowering(l limits) string {
-	lock := min(cmp.Or(l.lock, l.left), cmp.Or(l.left, l.lock))
-	var changes []string
-	for i, most := range []time.Duration{lock, lock, l.left} {
-		if most > 0 {
-			now, own, ours := myVariables(myTimeouts[i])
-			least := fmt.Sprintf("CAST(LEAST(%s, %d) AS UNSIGNED)", now, int64((most-1)/time.Second)+1)
-			changes = append(changes, fmt.Sprintf("%s = IF(%s = %s, %[1]s, %[2]s), %[3]s = %s, SESSION %s = %[4]s", own, now, ours, least, myTimeouts[i]))
-		}
-	}
-	m.mayBeLowered = true
-	return "SET " + strings.Join(changes, ", ")
-}
-
-func (m *mysqlSession) lower(ctx context.Context, l limits) error {
-	if l.lock == 0 && l.left == 0 {
-		return nil
-	}
-	return m.run(ctx, m.lowering(l))
-}
-
-// raising is the statement that takes back what was lowered, unless the application has set something else since.
-func raising() string {
-	var changes []string
-	for _, timeout := range myTimeouts {
-		now, own, ours := myVariables(timeout)
-		changes = append(changes, fmt.Sprintf("SESSION %s = CAST(IF(%s = %s, %s, %[2]s) AS UNSIGNED), %[3]s = NULL", timeout, now, ours, own))
-	}
-	return "SET " + strings.Join(changes, ", ")
-}
-
-func (m *mysqlSession) raise(ctx context.Context) error {
-	if !m.mayBeLowered {
-		return nil
-	}
-	err := m.run(ctx, raising())
-	m.mayBeLowered = err != nil
-	return err
 }
 
 func (m *mysqlSession) open(ctx context.Context, l limits) *Error {
@@ -418,10 +325,10 @@ func (m *mysqlSession) rollBackPrepared(ctx context.Context) error {
 
 func (m *mysqlSession) admit(ctx context.Context, query string) *Error {
 	m.statements.add(query)
-	if !m.hasRow && mentions(query, "savepoint") {
+	if !m.hasRow && sqltext.Mentions(query, "savepoint") {
 		m.fence(ctx)
 	}
-	if m.transaction.child == "" || !mentions(query, "share") || !sharedLockForm.MatchString(bareMySQL(query)) {
+	if m.transaction.child == "" || !sqltext.Mentions(query, "share") || !sharedLockForm.MatchString(sqltext.BareMySQL(query)) {
 		return nil
 	}
 	isMariaDB := false
@@ -432,21 +339,6 @@ func (m *mysqlSession) admit(ctx context.Context, query string) *Error {
 		return err
 	}
 	return newError(ErrMisuse, "SHARED_LOCK", "MariaDB would free the lock of LOCK IN SHARE MODE in %s before the caller commits, so the statement was not sent; use FOR UPDATE", m.name)
-}
-
-// isCaughtOnPurpose reports whether an error is one that frameworks provoke and handle, and that leaves no work half done.
-func isCaughtOnPurpose(query string, failed error) bool {
-	bare := strings.TrimRight(bareMySQL(query), "; \t\r\n")
-	if strings.Contains(bare, ";") || explainMySQL("", failed) != nil || isCancelled(failed) {
-		return false
-	}
-	switch firstWord(bare) {
-	case "SELECT", "SHOW", "DESCRIBE", "DESC", "EXPLAIN", "RELEASE":
-		return true
-	case "INSERT", "UPDATE", "REPLACE":
-		return slices.Contains([]uint16{1022, myDuplicate, 1586}, errorNumber(failed))
-	}
-	return false
 }
 
 func (m *mysqlSession) saw(query string, failed error) *Error {
@@ -467,29 +359,9 @@ func (m *mysqlSession) saw(query string, failed error) *Error {
 		}
 		return nil
 	}
-	if m.failed != nil && mentions(query, "savepoint") && firstWord(query) != "RELEASE" {
+	if m.failed != nil && sqltext.Mentions(query, "savepoint") && sqltext.FirstWord(query) != "RELEASE" {
 		// The statement may have moved a savepoint to after the error, so no rollback is trusted to undo the error any more.
 		clear(m.savepoints)
 	}
 	return nil
-}
-
-// explainOwn says what the failure of one of the library's statements means.
-func (m *mysqlSession) explainOwn(err error) *Error {
-	if err == nil {
-		return nil
-	}
-	if own, ok := errors.AsType[*Error](err); ok {
-		return own
-	}
-	switch errorNumber(err) {
-	case 0:
-		m.isBroken = true
-		return unreachable(m.name, err)
-	case myNoTable, myNoSchema:
-		return wrongDatabase(m.name)
-	case 1044, 1142, 1143:
-		return notAllowed(m.name, "GRANT SELECT ON covenant_identity TO app; GRANT INSERT ON covenant_proof TO app; GRANT SELECT, INSERT ON covenant_key TO app; GRANT SELECT, INSERT, DELETE ON covenant_session TO app", err)
-	}
-	return cmp.Or(explainMySQL(m.name, err), newError(ErrAborted, "DATABASE_ERROR", "%s: %v", m.name, err).from(err))
 }

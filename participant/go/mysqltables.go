@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"covenant.example/covenant.git/participant/go/internal/sqltext"
 )
 
 // This file finds changes to tables without transactions. MariaDB gives the same warning for them as for a temporary table.
@@ -38,7 +40,7 @@ type keptStatements struct {
 }
 
 func (k *keptStatements) add(query string) {
-	if k.texts[query] || firstWord(query) == "SELECT" && !strings.Contains(query, ";") {
+	if k.texts[query] || sqltext.FirstWord(query) == "SELECT" && !strings.Contains(query, ";") {
 		return
 	}
 	if k.texts == nil {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"covenant.example/covenant.git/participant/go/covenantv1"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 // failing is a block that fails after its work has succeeded.
@@ -264,7 +265,7 @@ func TestTheCommitNamesOnlyWhatWasNotAborted(t *testing.T) {
 	_, text, _ := strings.Cut(string(request.GetBranches()[0].GetOperation()), " tree:")
 	text, isEarly := strings.CutSuffix(text, " early")
 	equal(t, isEarly, true)
-	sent := &covenantv1.Tree{}
+	sent := &wire.Tree{}
 	succeed(t, proto.Unmarshal(must(base64.RawURLEncoding.DecodeString(text)), sent))
 	for _, n := range sent.GetNodes() {
 		nodes = append(nodes, fmt.Sprintf("%d %s %t %s %d", n.GetDepth(), n.GetName(), n.GetCall(), n.GetParticipants(), n.GetEvents()))

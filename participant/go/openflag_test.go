@@ -13,6 +13,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
+
+	"covenant.example/covenant.git/participant/go/internal/sqltext"
 )
 
 // An eavesdropper writes down the first word of each statement that a connection sends, with | between two round trips.
@@ -34,10 +36,10 @@ func (e *eavesdropper) Write(data []byte) (int, error) {
 		switch fields := strings.Split(string(rest[5:end]), "\x00"); rest[0] {
 		case 'Q':
 			for one := range strings.SplitSeq(fields[0], ";") {
-				e.words = append(e.words, firstWord(one))
+				e.words = append(e.words, sqltext.FirstWord(one))
 			}
 		case 'P':
-			e.prepared[fields[0]] = firstWord(fields[1]) + "*"[:min(1, len(fields[0]))]
+			e.prepared[fields[0]] = sqltext.FirstWord(fields[1]) + "*"[:min(1, len(fields[0]))]
 		case 'B':
 			e.words = append(e.words, e.prepared[fields[1]])
 		}

@@ -186,7 +186,7 @@ func TestACoordinatorThatIsGoneRanNothing(t *testing.T) {
 func TestALostAnswerOfADatabase(t *testing.T) {
 	for database, words := range map[string][2]string{"orders": {"COMMIT", "PREPARE TRANSACTION"}, "stock": {"ONE PHASE", "XA PREPARE"}} {
 		address := must(url.Parse(env(t, strings.ToUpper(database)+"_URL")))
-		w := newWire(t, address.Host)
+		w := newTap(t, address.Host)
 		address.Host = w.address
 		pool := Pool{sql: openURL(t, address.String()), isMySQL: database == "stock"}
 		s := newShop(t, func(config *Config) { config.Databases[database], config.KeysIn = pool, database })

@@ -14,6 +14,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"covenant.example/covenant.git/participant/go/internal/sqltext"
 )
 
 // A Pool is your pool of connections to one database. [Postgres], [MySQL] and [Pgx] make one.
@@ -79,7 +81,7 @@ func (p Pool) SameSettings() Pool {
 
 // hasDriver goes by the name of the driver's type, so that applications need not download drivers that they do not use.
 func (p Pool) hasDriver(name string) bool {
-	return p.sql != nil && mentions(reflect.TypeOf(p.sql.Driver()).String(), name)
+	return p.sql != nil && sqltext.Mentions(reflect.TypeOf(p.sql.Driver()).String(), name)
 }
 
 // quotesNothing matches a message that has only plain words.

@@ -6,6 +6,8 @@ import (
 	"encoding/hex"
 	"strconv"
 	"strings"
+
+	"covenant.example/covenant.git/participant/go/internal/sqltext"
 )
 
 // docs/reference/sql-branches.md explains these statements.
@@ -279,7 +281,7 @@ func (p *postgresSession) admit(ctx context.Context, query string) *Error {
 	if err := refuseEnding(p.name, query, strings.Contains(query, `\`) && p.hasEscapes()); err != nil {
 		return err
 	}
-	if p.isExposed && resetsAll(query) && p.failure() == nil {
+	if p.isExposed && sqltext.ResetsAll(query) && p.failure() == nil {
 		// The open flag is set again after RESET ALL, which would hide an earlier end of the transaction.
 		return p.checkOpenFlag(ctx)
 	}
@@ -287,7 +289,7 @@ func (p *postgresSession) admit(ctx context.Context, query string) *Error {
 }
 
 func refuseEnding(database, query string, hasEscapes bool) *Error {
-	if keyword := endingIn(query, hasEscapes); keyword != "" {
+	if keyword := sqltext.EndingIn(query, hasEscapes); keyword != "" {
 		return newError(ErrMisuse, "ENDED_BY_APPLICATION", "%s would end the transaction in %s alone, and was not sent; remove it, because the end of the block commits", keyword, database)
 	}
 	return nil
@@ -298,7 +300,7 @@ func (p *postgresSession) saw(query string, failed error) *Error {
 		if p.expected = pgFailed; sqlState(failed) != pgInFailedTransaction {
 			p.firstCause = failed
 		}
-	} else if p.hasWritten = p.hasWritten || surelyWrites(query); p.expected == pgFailed && mentions(query, "rollback") {
+	} else if p.hasWritten = p.hasWritten || sqltext.SurelyWrites(query); p.expected == pgFailed && sqltext.Mentions(query, "rollback") {
 		p.expected = pgActive
 	}
 	if failed == nil && p.isCached && !p.prepares {
@@ -318,9 +320,9 @@ func (p *postgresSession) saw(query string, failed error) *Error {
 			return err
 		}
 	}
-	if p.openFlag != "" && !p.isUnread && resetsAll(query) {
+	if p.openFlag != "" && !p.isUnread && sqltext.ResetsAll(query) {
 		p.openFlag, p.told = "", toldNothing
-	} else if p.isOpenFlagLate && mentions(query, "rollback") {
+	} else if p.isOpenFlagLate && sqltext.Mentions(query, "rollback") {
 		p.afterRollback()
 	}
 	return nil

@@ -82,17 +82,17 @@ func atExecute(t *testing.T, meddle func(passage) error) func(*Config) {
 	return func(config *Config) { config.Coordinator = url }
 }
 
-// A wire forwards TCP to its targets in turn.
+// A tap forwards TCP to its targets in turn.
 // Once a client has sent the trigger, it cuts that connection in place of the server's answer.
-type wire struct {
+type tap struct {
 	address string
 	trigger atomic.Pointer[string]
 	conns   sync.Map
 }
 
-func newWire(t *testing.T, targets ...string) *wire {
+func newTap(t *testing.T, targets ...string) *tap {
 	listener := listen(t)
-	w := &wire{address: listener.Addr().String()}
+	w := &tap{address: listener.Addr().String()}
 	t.Cleanup(w.cutAll)
 	go func() {
 		for turn := 0; ; turn++ {
@@ -107,7 +107,7 @@ func newWire(t *testing.T, targets ...string) *wire {
 	return w
 }
 
-func (w *wire) cutAll() {
+func (w *tap) cutAll() {
 	w.conns.Range(func(conn, _ any) bool {
 		_ = conn.(net.Conn).Close() // It may be closed already.
 		return true
@@ -118,7 +118,7 @@ type writerFunc func([]byte) (int, error)
 
 func (f writerFunc) Write(data []byte) (int, error) { return f(data) }
 
-func (w *wire) forward(front, back net.Conn) {
+func (w *tap) forward(front, back net.Conn) {
 	var isDoomed atomic.Bool
 	pump := func(to writerFunc, from net.Conn) {
 		_, err := io.Copy(to, from)

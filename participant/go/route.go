@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"google.golang.org/grpc"
+
+	"covenant.example/covenant.git/participant/go/internal/sqltext"
 )
 
 type outside struct{}
@@ -106,7 +108,7 @@ func (o origin) noTransaction(why string) *Error {
 // running it for that block. The write may as well be unrelated, so a refusal would break correct programs, and only under load.
 func (o origin) warnIfStray(ctx context.Context, queries ...string) {
 	c := o.covenant
-	if c.openBlocks.Load() == 0 || o.isOutside || isOutside(ctx) || len(queries) == 1 && looksLikeARead(queries[0]) {
+	if c.openBlocks.Load() == 0 || o.isOutside || isOutside(ctx) || len(queries) == 1 && sqltext.LooksLikeARead(queries[0]) {
 		return
 	}
 	// The context of a request was passed on purpose, and must not use up the only warning.

@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+
+	"covenant.example/covenant.git/participant/go/internal/sqltext"
 )
 
 // This file tells from a statement's text which settings it sets, and for how long. Their values come only from the server.
@@ -69,7 +71,7 @@ func (p Pool) scan(texts []string, args [][]any) scanned {
 	for i, text := range texts {
 		var bare string
 		if p.isMySQL {
-			bare = strings.ToLower(bareMySQL(myPlainNameForm.ReplaceAllString(text, "$1$2")))
+			bare = strings.ToLower(sqltext.BareMySQL(myPlainNameForm.ReplaceAllString(text, "$1$2")))
 			p.server.add(matches(userVariableForm, bare)...)
 		} else {
 			bare = barePostgres(text, args[i])
@@ -92,18 +94,18 @@ func (p Pool) scan(texts []string, args [][]any) scanned {
 
 // maySet rules out ordinary statements without a regular expression. A call has at most four words before its parenthesis.
 func (p Pool) maySet(text string) bool {
-	head, _, hasParenthesis := strings.Cut(skipComments(text), "(")
-	return !isQuery(text) || hasParenthesis && looksLikeARead(head) && len(strings.Fields(head)) <= 4 ||
+	head, _, hasParenthesis := strings.Cut(sqltext.SkipComments(text), "(")
+	return !sqltext.IsQuery(text) || hasParenthesis && sqltext.LooksLikeARead(head) && len(strings.Fields(head)) <= 4 ||
 		strings.Contains(strings.TrimRight(text, "; \n"), ";") || p.isMySQL && strings.Contains(text, "@") ||
-		mentions(text, "set_config") || mentions(text, "current_setting")
+		sqltext.Mentions(text, "set_config") || sqltext.Mentions(text, "current_setting")
 }
 
 // scanStatement reads one bare statement of a text.
 func (f *scanned) scanStatement(statement, text string, isMySQL bool) {
 	isWork := false
-	switch word := firstWord(statement); {
+	switch word := sqltext.FirstWord(statement); {
 	case statement == "" || word == "LOCK":
-	case isAboutSavepoint(statement):
+	case sqltext.IsAboutSavepoint(statement):
 		f.savepoints = append(f.savepoints, [2]string{word, statement[strings.LastIndex(statement, " ")+1:]})
 	case isMySQL:
 		isWork = f.scanMySQL(word, statement)
@@ -139,7 +141,7 @@ func (f *scanned) scanMySQL(word, statement string) (isWork bool) {
 	switch {
 	case word == "USE":
 		names = []string{"database"}
-	case word == "SET" && firstWord(statement[len(word):]) == "ROLE":
+	case word == "SET" && sqltext.FirstWord(statement[len(word):]) == "ROLE":
 		names = []string{"role"}
 	case myUnreadForm.MatchString(statement):
 		isWork = true
@@ -163,7 +165,7 @@ func (f *scanned) isLastingChoice() bool {
 // only a literal that may be a setting's name or a flag is kept.
 func barePostgres(text string, args []any) string {
 	var words []string
-	for token, rest := nextToken(text, false); token != ""; token, rest = nextToken(rest, false) {
+	for token, rest := sqltext.NextToken(text, false); token != ""; token, rest = sqltext.NextToken(rest, false) {
 		if after := strings.TrimLeft(rest, "0123456789"); token == "$" {
 			if at, _ := strconv.Atoi(rest[:len(rest)-len(after)]); at >= 1 && at <= len(args) { // Any other number is 0.
 				value, _ := plainValue(args[at-1])

@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"covenant.example/covenant.git/participant/go/covenantv1"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 // A scope is the root of a transaction in this service, or one of its local children. A context names a scope, so everything
@@ -30,7 +30,7 @@ type scope struct {
 type scopeKey struct{}
 
 func newScope(t *transaction, parent *scope, name string) *scope {
-	s := &scope{transaction: t, parent: parent, work: newWork(), tree: tree{own: &covenantv1.TreeNode{Name: nodeName(name)}}}
+	s := &scope{transaction: t, parent: parent, work: newWork(), tree: tree{own: &wire.TreeNode{Name: nodeName(name)}}}
 	if parent != nil {
 		s.depth = parent.depth + 1
 	}

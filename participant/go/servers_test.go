@@ -164,8 +164,8 @@ func TestOneAddressOfABalancerIsEnough(t *testing.T) {
 	_, second := startCovenant(t, dir, serve+" --name=c2 --data-dir=c2")
 
 	// The lucky client meets the owner first, and so sees no sign of a cluster.
-	lucky := newClient(t, client.Config{Coordinator: "http://" + newWire(t, first, second).address})
-	unlucky := newClient(t, client.Config{Coordinator: "http://" + newWire(t, second, first).address})
+	lucky := newClient(t, client.Config{Coordinator: "http://" + newTap(t, first, second).address})
+	unlucky := newClient(t, client.Config{Coordinator: "http://" + newTap(t, second, first).address})
 	must(unlucky.Get(ctx, "T", created))
 	events := must(lucky.Subscribe(ctx, &covenantv1.SubscribeRequest{}))
 	succeed(t, owner.Signal(syscall.SIGSTOP))

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"covenant.example/covenant.git/participant/go/internal/sqltext"
 )
 
 // This file reads the settings by which an application may choose its tenant. docs/reference/frameworks.md lists them.
@@ -147,7 +149,7 @@ func (p Pool) readCatalog(ctx context.Context, l lease) error {
 			return err
 		}
 		for _, one := range routines {
-			if v.add(matches(userVariableForm, bareMySQL(one[1]))...); one[0] != "" && mySetsForm.MatchString(one[1]) {
+			if v.add(matches(userVariableForm, sqltext.BareMySQL(one[1]))...); one[0] != "" && mySetsForm.MatchString(one[1]) {
 				setters[strings.ToLower(one[0])] = true
 			}
 		}

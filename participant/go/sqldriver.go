@@ -6,6 +6,8 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"errors"
+
+	"covenant.example/covenant.git/participant/go/internal/sqltext"
 )
 
 // maxIdleProxies only saves allocations, because an idle proxy holds no connection.
@@ -178,7 +180,7 @@ func (p *proxy) send(ctx context.Context, query string, args []any, call func(co
 	}
 	p.warnIfStray(ctx, query)
 	return p.useConn(ctx, func() error {
-		if pool := p.pool(); pool.isMySQL && firstWord(query) == "USE" {
+		if pool := p.pool(); pool.isMySQL && sqltext.FirstWord(query) == "USE" {
 			if err := pool.home.beforeUse(ctx, p.conn); err != nil {
 				return err
 			}
@@ -186,7 +188,7 @@ func (p *proxy) send(ctx context.Context, query string, args []any, call func(co
 		on, alone := querier(p.conn), &unjoined{}
 		if p.tx != nil {
 			on = p.tx
-		} else if changesSession(query) {
+		} else if sqltext.ChangesSession(query) {
 			p.tie = tiedBySession
 		}
 		return alone.run(func() (bool, error) { return call(ctx, on, alone) })
@@ -289,7 +291,7 @@ func (p *proxy) Prepare(query string) (driver.Stmt, error) {
 
 func (p *proxy) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
 	text := proxyStmt{p, query}
-	if firstWord(query) != "COPY" || !mentions(query, "stdin") {
+	if sqltext.FirstWord(query) != "COPY" || !sqltext.Mentions(query, "stdin") {
 		return text, nil
 	}
 	copying := &copyStmt{proxyStmt: text}

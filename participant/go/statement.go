@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/go-sql-driver/mysql"
+
+	"covenant.example/covenant.git/participant/go/internal/sqltext"
 )
 
 // openRowsWait is how long a statement waits for open rows that nobody reads. Its own goroutine has probably left them open.
@@ -41,7 +43,7 @@ type statement struct {
 func (o origin) start(ctx context.Context, in *scope, how traits, queries ...string) (*statement, error) {
 	text := strings.Join(queries, "\n;")
 	next := cmp.Or(text, "COPY")
-	if !o.pool().isMySQL && (how.isOpaque || slices.ContainsFunc(queries, isHardToRead)) {
+	if !o.pool().isMySQL && (how.isOpaque || slices.ContainsFunc(queries, sqltext.IsHardToRead)) {
 		next = unreadable
 	}
 	taken := ctx
@@ -71,7 +73,7 @@ func (o origin) start(ctx context.Context, in *scope, how traits, queries ...str
 		return nil, in.transaction.fail(err)
 	}
 	s.query, b.isCached = text, how.isCached
-	b.noteStatement(o.inner, !s.isReadOnly && (len(queries) != 1 || !looksLikeARead(s.query)))
+	b.noteStatement(o.inner, !s.isReadOnly && (len(queries) != 1 || !sqltext.LooksLikeARead(s.query)))
 	return s, nil
 }
 
@@ -277,7 +279,7 @@ func (s *statement) end(err error) {
 			b.report(t.failureCode(unanswered(b.name, err)))
 		}
 		_ = t.fail(cmp.Or(t.interruption(err), unanswered(b.name, err))) // The application gets the driver's own error.
-	} else if failure := cmp.Or(b.session.saw(s.query, err), t.deadlockBehind(err), b.countIfWriter(err == nil && surelyWrites(s.query))); failure != nil {
+	} else if failure := cmp.Or(b.session.saw(s.query, err), t.deadlockBehind(err), b.countIfWriter(err == nil && sqltext.SurelyWrites(s.query))); failure != nil {
 		if failure = t.fail(failure); weight(failure) >= weightOfDeadlock {
 			s.err = failure
 		}

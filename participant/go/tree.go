@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"covenant.example/covenant.git/participant/go/covenantv1"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 const (
@@ -19,9 +19,9 @@ const (
 
 // A tree records what a scope, its committed children and its accepted calls have used. No decision depends on it.
 type tree struct {
-	own *covenantv1.TreeNode
+	own *wire.TreeNode
 	// below has the descendants in preorder, with depths that count from own. omitted counts those that did not fit.
-	below   []*covenantv1.TreeNode
+	below   []*wire.TreeNode
 	omitted uint32
 }
 
@@ -31,12 +31,12 @@ func nodeName(name string) string {
 	return strings.ToValidUTF8(name[:min(len(name), maxNameBytes)], "")
 }
 
-func (t *tree) whole() *covenantv1.Tree {
-	return &covenantv1.Tree{Nodes: slices.Concat([]*covenantv1.TreeNode{t.own}, t.below), Omitted: t.omitted}
+func (t *tree) whole() *wire.Tree {
+	return &wire.Tree{Nodes: slices.Concat([]*wire.TreeNode{t.own}, t.below), Omitted: t.omitted}
 }
 
 // adopt takes over the nodes of a child that has ended.
-func (t *tree) adopt(child *covenantv1.Tree) {
+func (t *tree) adopt(child *wire.Tree) {
 	kept := child.GetNodes()[:min(len(child.GetNodes()), maxNodes-len(t.below))]
 	for _, node := range kept {
 		node.Depth++
@@ -46,15 +46,15 @@ func (t *tree) adopt(child *covenantv1.Tree) {
 }
 
 // adoptCall takes over the nodes of a receipt. One node stands for a tree that is missing or malformed.
-func (t *tree) adoptCall(target string, called *covenantv1.Tree) {
+func (t *tree) adoptCall(target string, called *wire.Tree) {
 	if !isWellFormed(called.GetNodes()) {
-		called = &covenantv1.Tree{Nodes: []*covenantv1.TreeNode{{}}}
+		called = &wire.Tree{Nodes: []*wire.TreeNode{{}}}
 	}
 	called.Nodes[0].Name, called.Nodes[0].Call = nodeName(target), true
 	t.adopt(called)
 }
 
-func isWellFormed(nodes []*covenantv1.TreeNode) bool {
+func isWellFormed(nodes []*wire.TreeNode) bool {
 	for i := 1; i < len(nodes); i++ {
 		if depth := nodes[i].GetDepth(); depth == 0 || depth > nodes[i-1].GetDepth()+1 || len(nodes[i].GetName()) > maxNameBytes {
 			return false
@@ -64,7 +64,7 @@ func isWellFormed(nodes []*covenantv1.TreeNode) bool {
 }
 
 // fitted leaves out the last nodes until the message is small enough. It is nil if not even the root fits.
-func (t *tree) fitted() *covenantv1.Tree {
+func (t *tree) fitted() *wire.Tree {
 	fitted := t.whole()
 	for proto.Size(fitted) > maxTreeBytes {
 		if len(fitted.Nodes) == 1 {
@@ -76,7 +76,7 @@ func (t *tree) fitted() *covenantv1.Tree {
 }
 
 // forReceipt is nil for a handler that did nothing.
-func (t *tree) forReceipt() *covenantv1.Tree {
+func (t *tree) forReceipt() *wire.Tree {
 	if len(t.below) == 0 && proto.Size(t.own) == 0 {
 		return nil
 	}

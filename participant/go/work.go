@@ -9,6 +9,7 @@ import (
 
 	"covenant.example/covenant.git/participant/go/covenantv1"
 	"covenant.example/covenant.git/participant/go/internal/bounds"
+	"covenant.example/covenant.git/participant/go/internal/wire"
 )
 
 // work gathers what a commit or a receipt names: the prepared branches, the other operations and the events.
@@ -55,7 +56,7 @@ func (w *work) addEvents(events ...*covenantv1.Event) error {
 }
 
 // addReceipt adds a called service's work. Its branches come first, so that they are released if the rest is refused.
-func (w *work) addReceipt(receipt *covenantv1.Receipt, whole stamp) error {
+func (w *work) addReceipt(receipt *wire.Receipt, whole stamp) error {
 	var others []*covenantv1.Branch
 	for _, branch := range receipt.GetBranches() {
 		if numbers := whole.readList(branch.GetOperation()); numbers != nil && bounds.ID("", branch.GetParticipant()) == nil {

@@ -6,10 +6,11 @@
 // - protoc             (unknown)
 // source: covenant/v1/lock.proto
 
-package covenantv1
+package wire
 
 import (
 	context "context"
+
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"

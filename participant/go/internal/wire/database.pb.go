@@ -6,15 +6,18 @@
 // 	protoc        (unknown)
 // source: covenant/v1/database.proto
 
-package covenantv1
+package wire
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+
+	covenantv1 "covenant.example/covenant.git/participant/go/covenantv1"
 )
 
 const (
@@ -285,9 +288,9 @@ func (x *GetDatabaseRequest) GetDatabase() string {
 type GetDatabaseResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The lineage of the coordinator's log, which is part of every XA id.
-	Log *Lineage `protobuf:"bytes,1,opt,name=log,proto3" json:"log,omitempty"`
+	Log *covenantv1.Lineage `protobuf:"bytes,1,opt,name=log,proto3" json:"log,omitempty"`
 	// The identity that the agent stored in the database. A library compares it before it prepares.
-	Identity *Lineage `protobuf:"bytes,2,opt,name=identity,proto3" json:"identity,omitempty"`
+	Identity *covenantv1.Lineage `protobuf:"bytes,2,opt,name=identity,proto3" json:"identity,omitempty"`
 	// The coordinator's wall clock. Libraries count `created` and the deadline from it, and never read their own.
 	Now           *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=now,proto3" json:"now,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -324,14 +327,14 @@ func (*GetDatabaseResponse) Descriptor() ([]byte, []int) {
 	return file_covenant_v1_database_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *GetDatabaseResponse) GetLog() *Lineage {
+func (x *GetDatabaseResponse) GetLog() *covenantv1.Lineage {
 	if x != nil {
 		return x.Log
 	}
 	return nil
 }
 
-func (x *GetDatabaseResponse) GetIdentity() *Lineage {
+func (x *GetDatabaseResponse) GetIdentity() *covenantv1.Lineage {
 	if x != nil {
 		return x.Identity
 	}
@@ -351,7 +354,7 @@ type ReleaseBranchesRequest struct {
 	// The transaction's id.
 	TransactionId string `protobuf:"bytes,1,opt,name=transaction_id,json=transactionId,proto3" json:"transaction_id,omitempty"`
 	// For each database, its list of branches as in Execute; at most 128.
-	Branches      []*Branch `protobuf:"bytes,2,rep,name=branches,proto3" json:"branches,omitempty"`
+	Branches      []*covenantv1.Branch `protobuf:"bytes,2,rep,name=branches,proto3" json:"branches,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -393,7 +396,7 @@ func (x *ReleaseBranchesRequest) GetTransactionId() string {
 	return ""
 }
 
-func (x *ReleaseBranchesRequest) GetBranches() []*Branch {
+func (x *ReleaseBranchesRequest) GetBranches() []*covenantv1.Branch {
 	if x != nil {
 		return x.Branches
 	}
@@ -619,9 +622,9 @@ type Receipt struct {
 	// The name that the caller gave to this call in the header covenant-context.
 	Child string `protobuf:"bytes,1,opt,name=child,proto3" json:"child,omitempty"`
 	// For each database its list of branches, and for each other participant its operation, as in Execute.
-	Branches []*Branch `protobuf:"bytes,2,rep,name=branches,proto3" json:"branches,omitempty"`
+	Branches []*covenantv1.Branch `protobuf:"bytes,2,rep,name=branches,proto3" json:"branches,omitempty"`
 	// Published if the transaction commits.
-	Events []*Event `protobuf:"bytes,3,rep,name=events,proto3" json:"events,omitempty"`
+	Events []*covenantv1.Event `protobuf:"bytes,3,rep,name=events,proto3" json:"events,omitempty"`
 	// The called service's part of the tree; absent: not known. Its first node is the service itself, at depth 0.
 	Tree          *Tree `protobuf:"bytes,4,opt,name=tree,proto3" json:"tree,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -665,14 +668,14 @@ func (x *Receipt) GetChild() string {
 	return ""
 }
 
-func (x *Receipt) GetBranches() []*Branch {
+func (x *Receipt) GetBranches() []*covenantv1.Branch {
 	if x != nil {
 		return x.Branches
 	}
 	return nil
 }
 
-func (x *Receipt) GetEvents() []*Event {
+func (x *Receipt) GetEvents() []*covenantv1.Event {
 	if x != nil {
 		return x.Events
 	}
@@ -1431,18 +1434,18 @@ func (x *GetLogRequest) GetDatabase() string {
 type GetLogResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Its lineage.
-	Log *Lineage `protobuf:"bytes,1,opt,name=log,proto3" json:"log,omitempty"`
+	Log *covenantv1.Lineage `protobuf:"bytes,1,opt,name=log,proto3" json:"log,omitempty"`
 	// The lineages from whose backups it was restored.
-	Former []*Lineage `protobuf:"bytes,2,rep,name=former,proto3" json:"former,omitempty"`
+	Former []*covenantv1.Lineage `protobuf:"bytes,2,rep,name=former,proto3" json:"former,omitempty"`
 	// Whether a participant with this name has a session.
 	Joined bool `protobuf:"varint,3,opt,name=joined,proto3" json:"joined,omitempty"`
 	// The coordinator's wall clock, which decides when a deadline has passed.
 	Now *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=now,proto3" json:"now,omitempty"`
 	// The highest attempt that the holder of the name has acknowledged; absent: none. A database that has neither its
 	// proofs nor a low-water mark above it was restored from an old copy.
-	Acknowledged *Xid `protobuf:"bytes,5,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
+	Acknowledged *covenantv1.Xid `protobuf:"bytes,5,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
 	// The agent's low-water mark. A session carries it only with messages, and an idle agent must delete its proofs too.
-	LowWater      *Floor `protobuf:"bytes,6,opt,name=low_water,json=lowWater,proto3" json:"low_water,omitempty"`
+	LowWater      *covenantv1.Floor `protobuf:"bytes,6,opt,name=low_water,json=lowWater,proto3" json:"low_water,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1477,14 +1480,14 @@ func (*GetLogResponse) Descriptor() ([]byte, []int) {
 	return file_covenant_v1_database_proto_rawDescGZIP(), []int{20}
 }
 
-func (x *GetLogResponse) GetLog() *Lineage {
+func (x *GetLogResponse) GetLog() *covenantv1.Lineage {
 	if x != nil {
 		return x.Log
 	}
 	return nil
 }
 
-func (x *GetLogResponse) GetFormer() []*Lineage {
+func (x *GetLogResponse) GetFormer() []*covenantv1.Lineage {
 	if x != nil {
 		return x.Former
 	}
@@ -1505,14 +1508,14 @@ func (x *GetLogResponse) GetNow() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *GetLogResponse) GetAcknowledged() *Xid {
+func (x *GetLogResponse) GetAcknowledged() *covenantv1.Xid {
 	if x != nil {
 		return x.Acknowledged
 	}
 	return nil
 }
 
-func (x *GetLogResponse) GetLowWater() *Floor {
+func (x *GetLogResponse) GetLowWater() *covenantv1.Floor {
 	if x != nil {
 		return x.LowWater
 	}
@@ -1589,7 +1592,7 @@ type JudgeBranchResponse struct {
 	// The verdict.
 	Verdict BranchVerdict `protobuf:"varint,1,opt,name=verdict,proto3,enum=covenant.v1.BranchVerdict" json:"verdict,omitempty"`
 	// With COMMIT: the attempt.
-	Xid           *Xid `protobuf:"bytes,2,opt,name=xid,proto3" json:"xid,omitempty"`
+	Xid           *covenantv1.Xid `protobuf:"bytes,2,opt,name=xid,proto3" json:"xid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1631,7 +1634,7 @@ func (x *JudgeBranchResponse) GetVerdict() BranchVerdict {
 	return BranchVerdict_BRANCH_VERDICT_UNSPECIFIED
 }
 
-func (x *JudgeBranchResponse) GetXid() *Xid {
+func (x *JudgeBranchResponse) GetXid() *covenantv1.Xid {
 	if x != nil {
 		return x.Xid
 	}
@@ -1644,7 +1647,7 @@ type GetCommittedOperationRequest struct {
 	// The agent's name.
 	Database string `protobuf:"bytes,1,opt,name=database,proto3" json:"database,omitempty"`
 	// The attempt; required.
-	Xid           *Xid `protobuf:"bytes,2,opt,name=xid,proto3" json:"xid,omitempty"`
+	Xid           *covenantv1.Xid `protobuf:"bytes,2,opt,name=xid,proto3" json:"xid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1686,7 +1689,7 @@ func (x *GetCommittedOperationRequest) GetDatabase() string {
 	return ""
 }
 
-func (x *GetCommittedOperationRequest) GetXid() *Xid {
+func (x *GetCommittedOperationRequest) GetXid() *covenantv1.Xid {
 	if x != nil {
 		return x.Xid
 	}
@@ -2186,8 +2189,8 @@ const file_covenant_v1_database_proto_rawDesc = "" +
 	"\x06GetLog\x12\x1a.covenant.v1.GetLogRequest\x1a\x1b.covenant.v1.GetLogResponse\x12P\n" +
 	"\vJudgeBranch\x12\x1f.covenant.v1.JudgeBranchRequest\x1a .covenant.v1.JudgeBranchResponse\x12n\n" +
 	"\x15GetCommittedOperation\x12).covenant.v1.GetCommittedOperationRequest\x1a*.covenant.v1.GetCommittedOperationResponse\x12E\n" +
-	"\x06Attend\x12\x1a.covenant.v1.AttendRequest\x1a\x1b.covenant.v1.AttendResponse(\x010\x01BZ\n" +
-	"\vcovenant.v1B\x12DatabaseOuterClassZ7covenant.example/covenant.git/participant/go/covenantv1b\x06proto3"
+	"\x06Attend\x12\x1a.covenant.v1.AttendRequest\x1a\x1b.covenant.v1.AttendResponse(\x010\x01B]\n" +
+	"\vcovenant.v1B\x12DatabaseOuterClassZ:covenant.example/covenant.git/participant/go/internal/wireb\x06proto3"
 
 var (
 	file_covenant_v1_database_proto_rawDescOnce sync.Once
@@ -2237,12 +2240,12 @@ var file_covenant_v1_database_proto_goTypes = []any{
 	(*AttendResponse)(nil),                // 30: covenant.v1.AttendResponse
 	(*BranchCommand)(nil),                 // 31: covenant.v1.BranchCommand
 	(*BranchCommandResult)(nil),           // 32: covenant.v1.BranchCommandResult
-	(*Lineage)(nil),                       // 33: covenant.v1.Lineage
+	(*covenantv1.Lineage)(nil),            // 33: covenant.v1.Lineage
 	(*timestamppb.Timestamp)(nil),         // 34: google.protobuf.Timestamp
-	(*Branch)(nil),                        // 35: covenant.v1.Branch
-	(*Event)(nil),                         // 36: covenant.v1.Event
-	(*Xid)(nil),                           // 37: covenant.v1.Xid
-	(*Floor)(nil),                         // 38: covenant.v1.Floor
+	(*covenantv1.Branch)(nil),             // 35: covenant.v1.Branch
+	(*covenantv1.Event)(nil),              // 36: covenant.v1.Event
+	(*covenantv1.Xid)(nil),                // 37: covenant.v1.Xid
+	(*covenantv1.Floor)(nil),              // 38: covenant.v1.Floor
 }
 var file_covenant_v1_database_proto_depIdxs = []int32{
 	33, // 0: covenant.v1.GetDatabaseResponse.log:type_name -> covenant.v1.Lineage
@@ -2308,8 +2311,6 @@ func file_covenant_v1_database_proto_init() {
 	if File_covenant_v1_database_proto != nil {
 		return
 	}
-	file_covenant_v1_transaction_proto_init()
-	file_covenant_v1_types_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -1,4 +1,5 @@
-package covenant
+// Package sqltext reads the application's SQL, without its comments and its quoted parts.
+package sqltext
 
 import (
 	"iter"
@@ -7,9 +8,9 @@ import (
 	"strings"
 )
 
-// endingIn returns the first statement in a text for PostgreSQL that would end the transaction, or "".
+// EndingIn returns the first statement in a text for PostgreSQL that would end the transaction, or "".
 // hasEscapes says that standard_conforming_strings is off.
-func endingIn(text string, hasEscapes bool) string {
+func EndingIn(text string, hasEscapes bool) string {
 	isInBody := false
 	for words := range statementsIn(text, hasEscapes) {
 		switch first := words[0]; {
@@ -32,14 +33,14 @@ func endingIn(text string, hasEscapes bool) string {
 var commonCommands = strings.Fields(`SELECT INSERT UPDATE DELETE MERGE WITH SAVEPOINT RELEASE ROLLBACK SET RESET SHOW LOCK CALL DO
 	VALUES TABLE COPY CREATE ALTER DROP TRUNCATE COMMENT GRANT REVOKE REFRESH ANALYZE EXPLAIN NOTIFY LISTEN DECLARE FETCH MOVE CLOSE`)
 
-// isHardToRead reports whether pgx may take a text for the name of a prepared statement, or endingIn can only guess at a body in it.
-func isHardToRead(text string) bool {
-	return !slices.Contains(commonCommands, firstWord(text)) || !strings.ContainsAny(text, " \t\n") || strings.Contains(text, ";") && mentions(text, "atomic")
+// IsHardToRead reports whether pgx may take a text for the name of a prepared statement, or endingIn can only guess at a body in it.
+func IsHardToRead(text string) bool {
+	return !slices.Contains(commonCommands, FirstWord(text)) || !strings.ContainsAny(text, " \t\n") || strings.Contains(text, ";") && Mentions(text, "atomic")
 }
 
-// resetsAll reports whether a text for PostgreSQL has the statement RESET ALL, which removes the open flag.
-func resetsAll(text string) bool {
-	if mentions(text, "reset") {
+// ResetsAll reports whether a text for PostgreSQL has the statement RESET ALL, which removes the open flag.
+func ResetsAll(text string) bool {
+	if Mentions(text, "reset") {
 		for words := range statementsIn(text, false) {
 			if slices.Equal(words, []string{"RESET", "ALL"}) {
 				return true
@@ -49,40 +50,40 @@ func resetsAll(text string) bool {
 	return false
 }
 
-// surelyWrites reports whether a text begins with INSERT, UPDATE or DELETE. Only the server can tell of other writes.
-func surelyWrites(text string) bool {
-	word := firstWord(text)
+// SurelyWrites reports whether a text begins with INSERT, UPDATE or DELETE. Only the server can tell of other writes.
+func SurelyWrites(text string) bool {
+	word := FirstWord(text)
 	return word == "INSERT" || word == "UPDATE" || word == "DELETE"
 }
 
-// isQuery reports whether PostgreSQL takes the snapshot for a text, so that a SELECT of the library before it changes nothing.
-func isQuery(text string) bool {
-	return slices.Contains([]string{"SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "WITH"}, firstWord(text))
+// IsQuery reports whether PostgreSQL takes the snapshot for a text, so that a SELECT of the library before it changes nothing.
+func IsQuery(text string) bool {
+	return slices.Contains([]string{"SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "WITH"}, FirstWord(text))
 }
 
-// isAboutSavepoint reports whether a text only sets or ends a savepoint.
-func isAboutSavepoint(text string) bool {
-	word := firstWord(text)
+// IsAboutSavepoint reports whether a text only sets or ends a savepoint.
+func IsAboutSavepoint(text string) bool {
+	word := FirstWord(text)
 	return (word == "SAVEPOINT" || word == "RELEASE" || word == "ROLLBACK") && !strings.Contains(text, ";")
 }
 
 // looksLikeARead goes by the first word, so it misses a function that writes.
-func looksLikeARead(text string) bool {
-	word := firstWord(text)
+func LooksLikeARead(text string) bool {
+	word := FirstWord(text)
 	return word == "SELECT" || word == "SHOW"
 }
 
-// firstWord returns the first token in upper case, after any comments and opening parentheses.
-func firstWord(text string) string {
-	word, rest := nextToken(text, false)
+// FirstWord returns the first token in upper case, after any comments and opening parentheses.
+func FirstWord(text string) string {
+	word, rest := NextToken(text, false)
 	for word == "(" {
-		word, rest = nextToken(rest, false)
+		word, rest = NextToken(rest, false)
 	}
 	return strings.ToUpper(word)
 }
 
-// mentions reports whether a text contains a word in any case, even in a name, a string or a comment. word must be in lower case.
-func mentions(text, word string) bool {
+// Mentions reports whether a text contains a word in any case, even in a name, a string or a comment. word must be in lower case.
+func Mentions(text, word string) bool {
 	for at := 0; at+len(word) <= len(text); at++ {
 		if text[at]|' ' == word[0] && strings.EqualFold(text[at:at+len(word)], word) {
 			return true
@@ -92,14 +93,14 @@ func mentions(text, word string) bool {
 }
 
 // changesSession guesses whether later statements may count on running on the same connection as this one.
-func changesSession(text string) bool {
-	switch firstWord(text) {
+func ChangesSession(text string) bool {
+	switch FirstWord(text) {
 	case "SET", "USE", "LOCK", "BEGIN", "START", "XA", "PREPARE", "DECLARE":
 		return true
 	case "CREATE":
-		return mentions(text, "temp ") || mentions(text, "temporary ")
+		return Mentions(text, "temp ") || Mentions(text, "temporary ")
 	case "SELECT":
-		return mentions(text, "set_config") || mentions(text, "advisory_lock") || mentions(text, "get_lock")
+		return Mentions(text, "set_config") || Mentions(text, "advisory_lock") || Mentions(text, "get_lock")
 	}
 	return false
 }
@@ -108,7 +109,7 @@ func changesSession(text string) bool {
 var myQuoted = regexp.MustCompile(`(?s)'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|` + "`[^`]*`" + `|/\*(?:[^!M].*?)??\*/|(?:#|--\s)[^\n]*`)
 
 // bareMySQL keeps only the words and signs of a text that the server runs.
-func bareMySQL(text string) string {
+func BareMySQL(text string) string {
 	return myQuoted.ReplaceAllString(text, " ")
 }
 
@@ -117,7 +118,7 @@ func statementsIn(text string, hasEscapes bool) iter.Seq[[]string] {
 	return func(yield func([]string) bool) {
 		words := make([]string, 0, 3)
 		for token := ";"; token != ""; {
-			token, text = nextToken(text, hasEscapes)
+			token, text = NextToken(text, hasEscapes)
 			if token == ";" || token == "" {
 				if len(words) > 0 && !yield(words) {
 					return
@@ -131,8 +132,8 @@ func statementsIn(text string, hasEscapes bool) iter.Seq[[]string] {
 }
 
 // nextToken skips spaces and comments. The token is empty at the end of the text.
-func nextToken(text string, hasEscapes bool) (token, rest string) {
-	text = skipComments(text)
+func NextToken(text string, hasEscapes bool) (token, rest string) {
+	text = SkipComments(text)
 	length := min(1, len(text))
 	switch {
 	case text == "":
@@ -150,7 +151,7 @@ func nextToken(text string, hasEscapes bool) (token, rest string) {
 	return text[:length], text[length:]
 }
 
-func skipComments(text string) string {
+func SkipComments(text string) string {
 	for depth := 0; text != ""; {
 		switch {
 		case strings.HasPrefix(text, "/*"):
