@@ -8,7 +8,7 @@ import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
@@ -22,7 +22,8 @@ from scripted import TIMEOUT_S, Scripted, eventually, refuse, unused_port
 from test_client import COMMITTED, SHORT_S, T
 
 import covenant_client as c
-from covenant_participant import Credentials, dialer, search
+from covenant_base import dialer
+from covenant_participant import Credentials
 
 KEY = ec.generate_private_key(ec.SECP256R1())
 KEY_PEM = KEY.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
@@ -121,26 +122,11 @@ def test_one_address_leads_to_the_owner_and_to_the_next(site: Site, turns: str) 
     assert isinstance(client.execute(T), c.Committed)
 
 
-def test_a_search_on_a_programs_own_channels_names_the_owner_and_gives_them_back(site: Site) -> None:
-    given, held = [f"127.0.0.1:{site.member(is_owner).port}" for is_owner in (False, True)], set()
-    files = site.credentials.current
-
-    @contextmanager
-    def connect(member: search.Member) -> Iterator[grpc.Channel]:
-        with grpc.secure_channel(member[0], grpc.ssl_channel_credentials(files.ca, files.key, files.chain)) as channel:
-            held.add(channel)
-            yield channel
-            held.remove(channel)
-
-    assert search.Search(given, connect).run("") == (given[1], "127.0.0.1")
-    eventually(lambda: not held)
-
-
 @pytest.mark.parametrize("turns", ["revoked bank", "bank revoked"])
 def test_a_good_member_does_not_vouch_for_others_at_its_address(
     site: Site, monkeypatch: pytest.MonkeyPatch, turns: str
 ) -> None:
-    monkeypatch.setattr("covenant_participant._search.SEARCH_S", SHORT_S)
+    monkeypatch.setattr("covenant_base.search.SEARCH_S", SHORT_S)
     revoked = issue("coordinator/lost")
     site.change("access", b"revoked %x" % x509.load_pem_x509_certificate(revoked).serial_number)
     certificates = {"revoked": revoked, "bank": issue("participant/bank")}

@@ -7,17 +7,8 @@ from uuid import UUID
 import pytest
 
 from covenant_participant.consulting import ANSWER_SILENCE_MS, Question, Questions
-from covenant_participant.machine import (
-    IN_DOUBT_ALARM_MS,
-    RETRY_CAP_MS,
-    Alarm,
-    Call,
-    Effect,
-    Heard,
-    Machine,
-    RaiseFloor,
-    Say,
-)
+from covenant_participant.effects import Alarm, Call, Effect, Heard, RaiseFloor, Say
+from covenant_participant.machine import IN_DOUBT_ALARM_MS, RETRY_CAP_MS, Machine
 from covenant_participant.values import (
     DUPLICATE_TRANSACTION,
     Branch,

@@ -16,8 +16,9 @@ from covenant.v1 import participant_pb2 as pb
 from covenant.v1 import participant_pb2_grpc
 from test_sqlite import Tally, branch
 
+from covenant_base.limits import MAX_FRAME_BYTES
 from covenant_participant import Branch, Decision, Event, Floor, No, Operator, Participant, Refused, sqlite, wire
-from covenant_participant.machine import Say
+from covenant_participant.effects import Say
 
 LINEAGE = UUID(int=7)
 WAIT_S = 20.0
@@ -218,7 +219,7 @@ def test_a_name_and_an_address_that_are_none_are_refused(tally: Tally) -> None:
 
 
 def test_a_code_that_is_none_is_said_in_the_detail_and_texts_are_cut() -> None:
-    (frame,) = wire.frames([Say("vote", branch(1).xid, No("sold out", "é" * 600))], wire.MAX_FRAME_BYTES)
+    (frame,) = wire.frames([Say("vote", branch(1).xid, No("sold out", "é" * 600))], MAX_FRAME_BYTES)
     reason = frame.messages[0].vote.reason
     assert reason.code == "INVALID_REASON_CODE" and reason.detail.startswith('"sold out" is not a valid code for a NO: é')
     assert len(reason.detail.encode()) <= wire.MAX_DETAIL_BYTES

@@ -36,9 +36,9 @@ from covenant_sql import (
     effect_of,
     reason_of,
 )
-from covenant_sql._core import directory as _directory
-from covenant_sql._core import formats as _formats
-from covenant_sql._core.statements import ending_in
+from covenant_sql._core.protocol import directory as _directory
+from covenant_sql._core.protocol import formats as _formats
+from covenant_sql._core.text.statements import ending_in
 
 LINES = (Path(__file__).parents[3] / "proto/agent/vectors.txt").read_text().splitlines()
 VECTOR = dict(line.split(" = ") for line in LINES if " = " in line and not line.startswith("#"))

@@ -17,7 +17,7 @@ from scripted import TIMEOUT_S, Reply, Scripted, answer, eventually, fail
 
 from covenant_client.link import Link
 from covenant_client.waiting import ASYNCIO, BLOCKING, block
-from covenant_sql._core import directory as _directory
+from covenant_sql._core.protocol import directory as _directory
 
 
 def described(log: int) -> Reply:
@@ -96,7 +96,7 @@ def test_a_program_exits_quietly_during_a_renewal(server: Scripted, first: str) 
 import select, sys
 from covenant_client.link import Link
 from covenant_client.waiting import BLOCKING, block
-from covenant_sql._core import directory
+from covenant_sql._core.protocol import directory
 directory.RENEWAL_PAUSE_S = directory.RENEWAL_AHEAD_S = directory.RENEWAL_TIMEOUT_S = 600
 answers = directory.Directory(Link({server.url!r}, None))
 for _ in range(2):

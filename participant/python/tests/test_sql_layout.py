@@ -12,6 +12,7 @@ import covenant_sql
 from covenant_sql._versions import OLDEST
 
 PACKAGE, REPOSITORY = Path(covenant_sql.__file__).parent, Path(__file__).parents[3]
+PARTS = ("text", "settings", "protocol", "branch", "postgres", "mysql", "transaction")
 FRAMEWORKS = {"sqlalchemy", "django", "fastapi", "starlette", "asgiref", "httpx"}
 
 
@@ -31,7 +32,7 @@ def imports(file: Path) -> set[str]:
     [
         ("_versions.py", "errors"),
         ("_drivers/*.py", "errors _versions _drivers"),
-        ("_core/*.py", "errors _versions _drivers _core"),
+        ("_core/*/*.py", "errors _versions _drivers _core"),
         ("transaction.py", "errors _core"),
         ("runner.py", "errors _core transaction"),
     ],
@@ -42,7 +43,30 @@ def test_the_core_imports_no_integration(files: str, allowed: str) -> None:
     assert not {name[0] for name in found} & FRAMEWORKS
 
 
-@pytest.mark.parametrize("package", ["_core", "sqlalchemy"])
+def test_a_part_of_the_core_imports_only_lower_ones() -> None:
+    assert {one.parent.name for one in PACKAGE.glob("_core/*/__init__.py")} == set(PARTS)
+    for at, part in enumerate(PARTS):
+        found = [name.split(".") for file in PACKAGE.glob(f"_core/{part}/*.py") for name in imports(file)]
+        assert {name[2] for name in found if name[:2] == ["covenant_sql", "_core"]} <= set(PARTS[: at + 1]), part
+
+
+@pytest.mark.parametrize(
+    ("package", "allowed"),
+    [
+        ("base", ""),
+        ("client", "base"),
+        ("sql", "base client"),
+        ("outbox", "base"),
+        ("action", "base"),
+        ("participant", "base"),
+    ],
+)
+def test_a_package_imports_only_its_bases(package: str, allowed: str) -> None:
+    found = {name.split(".")[0] for file in PACKAGE.parent.glob(f"covenant_{package}/**/*.py") for name in imports(file)}
+    assert {name[9:] for name in found if name.startswith("covenant_")} - {package} == set(allowed.split())
+
+
+@pytest.mark.parametrize("package", [*(f"_core/{part}" for part in PARTS), "sqlalchemy"])
 def test_modules_import_each_other_in_no_cycle_even_for_types(package: str) -> None:
     graph = {
         file.stem: re.findall(r"^(?:    )?from \.(\w+) ", file.read_text(), re.M) for file in PACKAGE.glob(f"{package}/*.py")

@@ -22,10 +22,10 @@ from test_sql import VECTOR, WHOLE, says
 
 from covenant_client.waiting import ASYNCIO
 from covenant_sql import Aborted, Call, Conflict, Covenant, Deadlock, Misuse, Transaction, runner
-from covenant_sql._core import formats as _formats
-from covenant_sql._core.scope import Scope
-from covenant_sql._core.state import State
-from covenant_sql._core.work import Work
+from covenant_sql._core.branch.scope import Scope
+from covenant_sql._core.branch.state import State
+from covenant_sql._core.protocol import formats as _formats
+from covenant_sql._core.transaction.work import Work
 
 server, covenant = test_sql.server, test_sql.covenant
 

@@ -9,8 +9,8 @@ import pytest
 from test_participant import WAIT_S, Coordinator
 from test_sqlite import Tally
 
+from covenant_base.credentials import Snapshot
 from covenant_participant import Participant
-from covenant_participant.credentials import Snapshot
 
 
 @pytest.mark.parametrize("variable", ["http_proxy", "https_proxy", "grpc_proxy"])

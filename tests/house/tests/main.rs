@@ -217,7 +217,7 @@ fn all_libraries_ask_about_a_lost_answer_with_the_same_statement() -> Result<()>
     for file in [
         "go/inquiry.go",
         "java/jta/src/main/java/covenant/jta/Inquiry.java",
-        "python/src/covenant_sql/_core/inquiry.py",
+        "python/src/covenant_sql/_core/postgres/inquiry.py",
         "sql/src/postgres/inquiry.rs",
     ] {
         let source = std::fs::read_to_string(repository().join("participant").join(file))?;

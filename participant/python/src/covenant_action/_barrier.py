@@ -14,8 +14,8 @@ from typing import Any, NamedTuple, TypeAlias
 from covenant.v1 import action_pb2 as pb
 from covenant.v1 import history_pb2
 
+from covenant_base.callbacks import asks_to_stop, describe
 from covenant_outbox import _database
-from covenant_participant.callbacks import asks_to_stop, describe
 
 MAX_RESULT_BYTES = 1024
 MAX_REASON_BYTES = 256

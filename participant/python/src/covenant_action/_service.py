@@ -17,10 +17,10 @@ from covenant.v1 import action_pb2 as pb
 from covenant.v1.action_pb2_grpc import ActionServiceStub
 from covenant.v1.history_pb2 import HistoryQuestion, HistoryRecord
 
-from covenant_participant.callbacks import require_synchronous
-from covenant_participant.credentials import Credentials, SecurityError
-from covenant_participant.dialer import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, Dialer
-from covenant_participant.history import Answerer
+from covenant_base.callbacks import require_synchronous
+from covenant_base.credentials import Credentials, SecurityError
+from covenant_base.dialer import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, Dialer
+from covenant_base.history import Answerer
 
 from ._barrier import SQL, Act, Row, Withdraw, deliver, history, log, now_ms, run
 

@@ -16,9 +16,9 @@ import grpc
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from . import _search, process
+from . import process, search
 from .credentials import POLL_S, Credentials, SecurityError, Snapshot, is_issued_by, log
-from .wire import MAX_FRAME_BYTES
+from .limits import MAX_FRAME_BYTES
 
 KEEP_ALIVE_MS = 2_000
 """The interval between keep-alive pings on an idle connection."""
@@ -72,7 +72,7 @@ class Dialer:
             raise ValueError(f"the coordinator {shown} is not {forms}")
         self._is_cluster, self._last_target, self._was_refused = len(self._targets) > 1, "", False
         self._dialed_at: float | None = None
-        self._successors: list[_search.Line] = []
+        self._successors: list[search.Line] = []
         self._credentials = (credentials or Credentials()) if scheme == "https" else None
         if self._credentials and not self._credentials.current.ca:
             way_out = "set --tls-dir (COVENANT_TLS_DIR) to a directory from `covenant pki issue ROLE NAME`"
@@ -87,7 +87,7 @@ class Dialer:
             return usual_s
         # The pause only keeps attempts apart, so the time since the last one began counts.
         passed_s = time.monotonic() - self._dialed_at if self._dialed_at else 0
-        return min(usual_s, max(0, _search.POLL_S * random.uniform(1, 2) - passed_s))
+        return min(usual_s, max(0, search.POLL_S * random.uniform(1, 2) - passed_s))
 
     def connect(self, keep_alive_ms: int = KEEP_ALIVE_MS) -> AbstractContextManager[grpc.Channel]:
         """A channel. Raises `SecurityError` or `ConnectionError`.
@@ -115,9 +115,9 @@ class Dialer:
             line = self._find(keep_alive_ms, must_search)
         self._last_target, self._was_refused = line.target, False
         try:
-            _search.start(self._watch_silence, line, ended, is_busy, keep_alive_ms)
+            search.start(self._watch_silence, line, ended, is_busy, keep_alive_ms)
             if line.files:
-                _search.start(self._watch_files, line, ended, retire)
+                search.start(self._watch_files, line, ended, retire)
             yield line.channel
         except grpc.RpcError as error:
             self.failed(error)
@@ -133,14 +133,14 @@ class Dialer:
 
     def failed(self, error: grpc.RpcError) -> None:
         """Takes note of a failed call, for a user of `connect` whose errors do not leave the `with` block."""
-        if (hint := _search.named_owner(error)) is not None:
+        if (hint := search.named_owner(error)) is not None:
             self._is_cluster, self._last_target = True, hint or self._last_target
         self._was_refused = error.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED)
 
-    def _find(self, keep_alive_ms: int, must_search: bool) -> _search.Line:
+    def _find(self, keep_alive_ms: int, must_search: bool) -> search.Line:
         if not self._is_cluster:
             # One address of each family is one machine, such as localhost.
-            families = [":" in ip for ip in _search.resolve(self._targets[0])]
+            families = [":" in ip for ip in search.resolve(self._targets[0])]
             self._is_cluster = len(families) > len(set(families))
         if must_search or self._is_cluster:
             asking = self._new_search(keep_alive_ms, self._is_cluster)
@@ -155,20 +155,20 @@ class Dialer:
     def _files(self) -> Snapshot | None:
         return self._credentials.current if self._credentials else None
 
-    def _new_search(self, keep_alive_ms: int, is_cluster: bool) -> _search.LineSearch:
+    def _new_search(self, keep_alive_ms: int, is_cluster: bool) -> search.LineSearch:
         files = self._files()
         fetch, connect = partial(_fetch_checked, files), partial(self._open, files, keep_alive_ms)
-        return _search.LineSearch(self._targets, fetch, connect, is_cluster)
+        return search.LineSearch(self._targets, fetch, connect, is_cluster)
 
-    def _take_successor(self) -> _search.Line | None:
+    def _take_successor(self) -> search.Line | None:
         with suppress(IndexError):
             return self._successors.pop()
         return None
 
     @staticmethod
     def _open(
-        files: Snapshot | None, keep_alive_ms: int, member: _search.Member, checked: set[x509.Certificate]
-    ) -> _search.Line:
+        files: Snapshot | None, keep_alive_ms: int, member: search.Member, checked: set[x509.Certificate]
+    ) -> search.Line:
         options: list[tuple[str, int | str]] = [*_OPTIONS, ("grpc.keepalive_time_ms", keep_alive_ms)]
         name, ip = member
         address = name
@@ -179,9 +179,9 @@ class Dialer:
             address = (f"[{ip}]:" if ":" in ip else f"{ip}:") + address.rpartition(":")[2]
         if files is None:
             # grpcio would send even loopback to `http_proxy`, which is another machine.
-            if _search.is_this_machine(address):
+            if search.is_this_machine(address):
                 options.append(("grpc.enable_http_proxy", 0))
-            return _search.Line(name, grpc.insecure_channel(address, options))
+            return search.Line(name, grpc.insecure_channel(address, options))
         # The channel trusts only the certificates that were just checked at this address.
         servers = frozenset(checked)
         roots = b"".join(server.public_bytes(Encoding.PEM) for server in servers)
@@ -189,16 +189,16 @@ class Dialer:
         if files.token:
             tls = grpc.composite_channel_credentials(tls, grpc.access_token_call_credentials(files.token))
         # No proxy: the channel must take the same way as the handshakes that fetched them.
-        return _search.Line(
+        return search.Line(
             name, grpc.secure_channel(address, tls, [*options, ("grpc.enable_http_proxy", 0)]), files, servers
         )
 
-    def _drop(self, line: _search.Line, ended: threading.Event, why: object) -> None:
+    def _drop(self, line: search.Line, ended: threading.Event, why: object) -> None:
         log.warning("closing the connection to %s: %s", self, why)
         ended.set()
         line.close()
 
-    def _watch_files(self, line: _search.Line, ended: threading.Event, retire: Callable[[], None] | None) -> None:
+    def _watch_files(self, line: search.Line, ended: threading.Event, retire: Callable[[], None] | None) -> None:
         assert self._credentials and line.files
         try:
             while not process.idle(ended, POLL_S):
@@ -218,14 +218,14 @@ class Dialer:
             self._drop(line, ended, error)
 
     def _watch_silence(
-        self, line: _search.Line, ended: threading.Event, is_busy: Callable[[], bool], keep_alive_ms: int
+        self, line: search.Line, ended: threading.Event, is_busy: Callable[[], bool], keep_alive_ms: int
     ) -> None:
         """Leaves a frozen owner as soon as another serves, which may be seconds before a keep-alive ping times out."""
         answered, has_no_health = threading.Event(), threading.Event()
 
         def ask() -> None:
             try:
-                _search.is_serving(line, None)
+                search.is_serving(line, None)
             except (grpc.RpcError, ValueError):
                 has_no_health.set()
             answered.set()
@@ -235,7 +235,7 @@ class Dialer:
                 continue
             with closing(call):
                 answered.clear()
-                _search.start(ask)
+                search.start(ask)
                 answered.wait(SILENCE_S)
                 while not answered.is_set() and not ended.is_set():
                     asking = self._new_search(keep_alive_ms, is_cluster=True)
@@ -243,7 +243,7 @@ class Dialer:
                         continue
                     self._is_cluster |= asking.standby is not None
                     # A server that was only slow answers on both connections. A single one has no successor to hurry to.
-                    grace_s = _search.POLL_S / 2 if self._is_cluster else KEEP_ALIVE_TIMEOUT_MS / 1000
+                    grace_s = search.POLL_S / 2 if self._is_cluster else KEEP_ALIVE_TIMEOUT_MS / 1000
                     if found is asking.owner and not answered.wait(grace_s):
                         self._successors.append(found)
                         self._drop(line, ended, "it is silent, and the owner answers on another connection")
@@ -271,7 +271,7 @@ def _identities(files: Snapshot) -> set[str]:
     return set()
 
 
-def _fetch_checked(files: Snapshot | None, member: _search.Member) -> set[x509.Certificate]:
+def _fetch_checked(files: Snapshot | None, member: search.Member) -> set[x509.Certificate]:
     """The certificate of the coordinator that answers next at this address; none in clear text."""
     if files is None:
         return set()

@@ -17,8 +17,7 @@ from covenant.v1 import history_pb2 as pb
 from covenant.v1.history_pb2_grpc import HistoryServiceStub
 
 from .callbacks import describe
-from .resource import Resource
-from .wire import cut
+from .limits import cut
 
 MAX_QUESTIONS = 256
 """The maximum number of waiting questions. The coordinator has no more than this outstanding."""
@@ -66,17 +65,3 @@ class Answerer:
             # The coordinator asks again when it needs to. grpcio raises ValueError if the channel is closed.
             with suppress(grpc.RpcError, ValueError):
                 self._stub.AnswerHistory(answer, timeout=SEND_TIMEOUT_S)
-
-
-def transactions(question: pb.HistoryQuestion, in_doubt: Iterable[str], resource: Resource) -> list[pb.HistoryRecord]:
-    """A participant's answer. List `in_doubt` before this call, so that a branch that commits meanwhile is not missed."""
-    records = {
-        id: pb.HistoryRecord(id=id, state=pb.HISTORY_STATE_IN_DOUBT)
-        for id in in_doubt
-        if id.startswith(question.prefix) and id > question.after
-    }
-    if (committed := resource.committed_ids(question.prefix, question.after, question.limit)) is None:
-        raise NotImplementedError("its resource does not list its commits; implement committed_ids")
-    for id, time_ms in committed:
-        records[id] = pb.HistoryRecord(id=id, state=pb.HISTORY_STATE_DONE, time_unix_ms=time_ms)
-    return [records[id] for id in sorted(records)[: question.limit]]

@@ -6,7 +6,7 @@ For transactions over your own SQL, use `covenant_sql`, which is built on this p
 from covenant.v1.saga_pb2 import Saga, SagaDefinition
 from covenant.v1.types_pb2 import Event, TraceContext
 
-from covenant_participant import Credentials
+from covenant_base.credentials import Credentials
 
 from .client import AsyncClient, Client
 from .errors import CallError, NeverSent, Refused, Unanswered, WrongServer

@@ -9,7 +9,7 @@ import grpc
 from covenant.v1 import event_pb2, saga_pb2, types_pb2
 from covenant.v1 import transaction_pb2 as pb
 
-from covenant_participant import Credentials
+from covenant_base.credentials import Credentials
 
 from .errors import CallError, NeverSent, Unanswered
 from .link import Link, Open, backoff_s, check_timeout

@@ -5,7 +5,7 @@ from __future__ import annotations
 from covenant.v1.saga_pb2 import Saga, SagaDefinition
 from covenant.v1.types_pb2 import TraceContext
 
-from covenant_participant import Credentials
+from covenant_base.credentials import Credentials
 
 from .calls import Calls
 from .values import Outcome, Transaction

@@ -22,8 +22,9 @@ from typing import Any, NamedTuple, TypeVar
 import grpc
 from google.protobuf.message import Message
 
-from covenant_participant import Credentials, Dialer, SecurityError, process
-from covenant_participant.dialer import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS
+from covenant_base import process
+from covenant_base.credentials import Credentials, SecurityError
+from covenant_base.dialer import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, Dialer
 
 from .errors import NeverSent, Refused, Unanswered, WrongServer, refusal_in
 from .waiting import BLOCKING, Waiter, block
@@ -36,8 +37,6 @@ ANSWER_MARGIN_S = 0.3
 """No further try starts this close to the end, because it would turn a clear refusal into an unknown outcome."""
 MAX_TIMEOUT_S = 7 * 86_400
 """The longest timeout of a call."""
-CLOSE_DELAY_S = 0.3
-"""Deprecated and without effect. It stays for programs that import it."""
 GEVENT_WAIT_S = 0.1
 """How long a fork under gevent waits for grpcio's thread, after its channel was closed."""
 

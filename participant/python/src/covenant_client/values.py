@@ -11,7 +11,7 @@ from covenant.v1 import transaction_pb2 as pb
 from covenant.v1 import types_pb2 as types
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from covenant_participant import events as event_bounds
+from covenant_base import events as event_bounds
 
 MAX_ID_BYTES = 128
 MAX_BRANCHES = 128

@@ -17,7 +17,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
-from covenant_participant import process
+from covenant_base import process
 
 MAX_THREADS = 1024
 """The most worker threads of a process. They start on demand, and further jobs wait for one."""

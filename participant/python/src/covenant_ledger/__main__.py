@@ -15,9 +15,9 @@ from pathlib import Path
 from covenant.ledger.v1 import ledger_pb2_grpc
 from covenant.v1 import participant_admin_pb2_grpc
 
+from covenant_base.credentials import FILES, Credentials
 from covenant_participant import Participant, StoreError
 from covenant_participant.admin import AdminService
-from covenant_participant.credentials import FILES, Credentials
 from covenant_participant.gate import Gate
 from covenant_participant.sqlite import _StoreInUse
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from covenant.v1.event_pb2 import CommittedEvent
 from covenant.v1.types_pb2 import Event
 
-from covenant_participant.events import check
+from covenant_base.events import check
 
 from ._database import SQL, Connection, NoTransaction, require_transaction, run
 

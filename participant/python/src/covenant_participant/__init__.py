@@ -5,8 +5,9 @@ Subclass `SqliteResource` (or `Resource`, for another store) and pass it to `Par
 
 from covenant.v1.types_pb2 import Event
 
-from .credentials import Credentials, SecurityError
-from .dialer import Dialer
+from covenant_base.credentials import Credentials, SecurityError
+from covenant_base.dialer import Dialer
+
 from .participant import Participant, Refused
 from .resource import Blocked, Busy, Resource
 from .sqlite import SqliteResource, StoreError

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from .machine import Heard, Machine
+from .effects import Heard
+from .machine import Machine
 from .values import Decision, Operator, Refusal, Xid
 
 MAX_QUESTIONS = 256

@@ -13,8 +13,9 @@ from typing import Any
 import grpc
 from cryptography import x509
 
+from covenant_base.credentials import Credentials, Peer, SecurityError, Snapshot, is_issued_by, log
+
 from .admin import CALLER, SERVER_OPTIONS, refuse
-from .credentials import Credentials, Peer, SecurityError, Snapshot, is_issued_by, log
 
 MAX_CALLS = 272
 """The maximum number of concurrent calls; further ones wait."""

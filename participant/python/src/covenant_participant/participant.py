@@ -12,26 +12,27 @@ import queue
 import re
 import threading
 import time
-from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import Future, TimeoutError
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from covenant.v1 import participant_pb2 as pb
 from covenant.v1.history_pb2 import HistoryQuestion, HistoryRecord
-from covenant.v1.types_pb2 import Event
+
+from covenant_base.callbacks import require_synchronous
+from covenant_base.credentials import Credentials
+from covenant_base.dialer import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, Dialer
 
 from . import history, wire
-from .callbacks import describe, require_synchronous
+from ._backoff import pause_ms
+from .calls import Calls
 from .consulting import Question, Questions
-from .credentials import Credentials
-from .dialer import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, Dialer
-from .events import check
-from .machine import Alarm, Call, Heard, Machine, RaiseFloor, Say, pause_ms
-from .resource import Blocked, Busy, Resource
+from .effects import Heard
+from .machine import Machine
+from .resource import Resource
 from .session import Session
-from .values import Decision, No, OpenBranch, Operator, Refusal, State, Vote, Xid
+from .values import Decision, OpenBranch, Operator, Refusal, State, Xid
 from .waits import Waits
 
 MAX_INPUTS = 256
@@ -42,19 +43,12 @@ DIAL_CAP_MS = 1_000
 """The maximum pause between two attempts to connect. A session that lasted this long resets the backoff."""
 WELCOME_TIMEOUT_MS = 5_000
 """How long connecting and joining may take together."""
-BUSY_PAUSE_MS = 200
-"""The minimum pause before a call is retried on a busy store."""
-ORDERED_FAILURES = 3
-"""A prepare waits for a commit, abort or resolve that has failed at most this often, which takes about two seconds."""
 READ_TIMEOUT_S = 5.0
 """How long a read-only request waits for the loop before it raises `RuntimeError`."""
 LINGER_S = 0.5
 """How long a stopping participant waits for its queued frames to be sent."""
-MAX_ALARM_LINES = 20
-"""The maximum number of log lines per alarm code and minute."""
 
 _HOLDS_NOTHING = (None, State.HEURISTIC, State.FORGETTING, State.FORGOTTEN)
-_ENDINGS = ("commit", "abort", "resolve")
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -102,16 +96,14 @@ class Participant:
         self._questions = Questions(self._machine)
         self._inputs: queue.Queue[tuple[Session | None, Any]] = queue.Queue(MAX_INPUTS)
         self._waits = Waits(name, self._machine, lambda task: self._inputs.put((None, task)))
+        self._calls = Calls(resource, self._machine, self._waits, self._now, self._passing)
         self._session: Session | None = None
         self._longest_frame = 0
-        self._takes_events = False
         self._keep_alive_ms = KEEP_ALIVE_MS
         self._session_since = self._connect_at = 0
-        self._connection = self._failures = self._mark_failures = 0
-        self._again: list[tuple[int, int, Call]] = []
+        self._connection = self._failures = 0
         self._answers: list[tuple[Future[Any], Any]] = []
         self._unconfirmed_aborts: set[Xid] = set()
-        self._alarms: Counter[tuple[str, int]] = Counter()
         self._joined = threading.Event()
         self._why_disconnected = "not connected yet"
         self._stopping = False
@@ -255,7 +247,7 @@ class Participant:
         self._perform(now)
         self._waits.report(now, self._session.channel if self._session and self._joined.is_set() else None)
         self._answers = [(answer, value) for answer, value in self._answers if not answer.cancelled()]
-        if not self._again:
+        if not self._calls.again:
             # No call waits for a retry, so all that the requests caused is durable.
             for answer, value in self._answers:
                 if answer.set_running_or_notify_cancel():
@@ -265,7 +257,7 @@ class Participant:
     def _take(self) -> list[tuple[Session | None, Any]]:
         """Waits until an input arrives or a timer is due, and returns the queued inputs."""
         due = [self._machine.next_deadline(), self._questions.next_deadline(), self._waits.next_deadline()]
-        due += (at for at, _, _ in self._again)
+        due += (at for at, _, _ in self._calls.again)
         if self._session is None:
             due.append(self._connect_at)
         elif not self._joined.is_set():
@@ -301,7 +293,7 @@ class Participant:
         try:
             if not self._joined.is_set():
                 lineage, self._longest_frame = wire.from_welcome(what)
-                self._takes_events = what.welcome.takes_events
+                self._calls.takes_events = what.welcome.takes_events
                 log.info("joined the coordinator %s", lineage)
                 self._session_since, self._why_disconnected = now, ""
                 self._joined.set()
@@ -346,43 +338,8 @@ class Participant:
             self._why_disconnected = why
 
     def _perform(self, now: int) -> None:
-        """Carries out the machine's effects and the retries that are due, until none is left, then sends the messages."""
-        calls = [call for at, _, call in self._again if at <= now]
-        failures = {call: count for at, count, call in self._again if at <= now}
-        self._again = [waiting for waiting in self._again if waiting[0] > now]
-        said: list[Say] = []
-        events: dict[Xid, list[Event]] = {}
-        while calls or self._machine.effects or self._waits.is_due(now):
-            effects, self._machine.effects = self._machine.effects, []
-            for effect in effects:
-                if isinstance(effect, Say):
-                    said += self._vote_yes(effect, events) if effect.value is Vote.YES else [effect]
-                elif isinstance(effect, Call):
-                    calls.append(effect)
-                elif isinstance(effect, RaiseFloor):
-                    self._raise_low_water_mark(effect)
-                else:
-                    self._alarm(now, effect)
-            if calls := self._with_waiters(now, calls):
-                try:
-                    with self._batch():
-                        answers = [(call, self._call(now, call, failures.get(call, 0))) for call in calls]
-                except Busy as busy:
-                    self._alarm(now, Alarm(code="STORE_BUSY", xid=None, detail=f"{busy}; {len(calls)} calls wait for it"))
-                    # The batch may have failed at its end, after some of its calls were queued for a retry.
-                    undone = set(calls)
-                    self._again = [waiting for waiting in self._again if waiting[2] not in undone]
-                    self._again += [(now + BUSY_PAUSE_MS, failures.get(call, 0), call) for call in calls]
-                    break
-                # The results are durable only now.
-                for call, answer in answers:
-                    if isinstance(answer, Blocked):
-                        answer = self._waits.blocked(now, call, answer) or answer
-                    if not isinstance(answer, Exception) or isinstance(answer, No):
-                        self._pass_forced(call, answer)
-                        self._waits.voted(call.xid)
-                        self._machine.completed(self._now(), call, answer)
-                calls = []
+        """Carries out the machine's effects, and then sends the messages."""
+        said, events = self._calls.perform(now)
         released = [xid for xid in self._unconfirmed_aborts if self._machine.state(xid) in _HOLDS_NOTHING]
         self._unconfirmed_aborts.difference_update(released)
         if self._session:
@@ -392,89 +349,8 @@ class Participant:
                     return self._lost("the session was closed because the coordinator stopped reading messages")
         return None
 
-    def _with_waiters(self, now: int, calls: list[Call]) -> list[Call]:
-        """Adds the waiting branches behind the calls that free locks, and before the new branches."""
-        is_due = self._waits.is_due(now) or any(call.method in _ENDINGS for call in calls)
-        if not is_due or not (waiters := self._waits.look(now)):
-            return calls
-        new = [call for call in calls if call.method == "prepare"]
-        return [*(call for call in calls if call.method != "prepare"), *waiters, *new]
-
-    @contextmanager
-    def _batch(self) -> Iterator[None]:
-        """The resource's batch. Any error at its end stops the participant, because nobody knows what is durable then."""
-        with ExitStack() as stack:
-            try:
-                stack.enter_context(self._resource.batch())
-            except Exception:
-                raise
-            except BaseException as error:
-                raise Busy(f"batch() was interrupted by {describe(error)}") from error
-            yield
-
-    def _raise_low_water_mark(self, raised: RaiseFloor) -> None:
-        try:
-            self._resource.floor(*raised)
-        except BaseException:
-            # Old tombstones only take space. Log the 1st, 2nd, 4th, 8th, ... failure.
-            self._mark_failures += 1
-            if self._mark_failures.bit_count() == 1:
-                log.exception("floor() failed; its tombstones may stay until the next start")
-
-    def _vote_yes(self, yes: Say, events: dict[Xid, list[Event]]) -> list[Say]:
-        """Adds the branch's events to `events`. If they cannot be sent, votes NO; the branch stays prepared until ABORT."""
-        operation = self._machine.prepared_operation(yes.xid)
-        if operation is None:
-            # The branch was decided in the same round, and a YES must not be sent without its events.
-            return []
-        try:
-            added = list(self._resource.vote_events(yes.xid, operation))
-            check(added)
-            if added and not self._takes_events:
-                raise ValueError("the coordinator is too old to publish events; upgrade it")
-        except BaseException as error:
-            return [Say("vote", yes.xid, No("INVALID_EVENTS", describe(error))), Say("inquiry", yes.xid)]
-        events[yes.xid] = added
-        return [yes]
-
-    def _call(self, now: int, call: Call, failures: int) -> Vote | No | Exception | None:
-        if call.method == "prepare":
-            # RC8: a commit or abort that waits for its retry may supply what this branch needs, so it goes first.
-            due = [at for at, failed, other in self._again if other.method in _ENDINGS and failed <= ORDERED_FAILURES]
-            if due:
-                self._again.append((max(due), failures, call))
-                return Busy("an earlier call waits for its retry")
-        try:
-            answer: Vote | None = getattr(self._resource, call.method)(*call.arguments)
-            if call.method == "prepare" and not isinstance(answer, Vote | No):
-                raise TypeError(f"prepare returned {answer!r:.100}; return a Vote, or raise No")
-            return answer if call.method == "prepare" else None
-        except BaseException as error:
-            if isinstance(error, No | Blocked) and call.method == "prepare":
-                return error
-            # The result is unknown, so retry and send nothing. Log the 1st, 2nd, 4th, 8th, ... failure.
-            if (failures + 1) & failures == 0:
-                log.exception("the result of %s for %s is unknown; retrying", call.method, call.xid)
-            pause = pause_ms(call.xid.to_bytes(), failures, 200, 10_000)
-            self._again.append((now + pause, failures + 1, call))
-            # Only a prepare can be refused. A `No` from any other call must not count as its completion.
-            return RuntimeError(describe(error))
-
-    def _alarm(self, now: int, alarm: Alarm) -> None:
-        minute = now // 60_000
-        if any(key[1] != minute for key in self._alarms):
-            self._alarms.clear()
-        self._alarms[alarm.code, minute] += 1
-        if self._alarms[alarm.code, minute] <= MAX_ALARM_LINES:
-            log.error("%s %s: %s", alarm.code, alarm.xid or "", alarm.detail)
-
     def _pass_received(self, message: Heard) -> None:
         if message.kind == "prepare":
             self._passing("p.prepare.received", message.transaction_id)
         elif message.kind in ("commit", "abort"):
             self._passing("p.decision.received", self._machine.transaction_id(message.xid))
-
-    def _pass_forced(self, call: Call, answer: Vote | No | None) -> None:
-        if call.method == "commit" or answer is Vote.YES:
-            point = "p.committed.forced" if call.method == "commit" else "p.prepared.forced"
-            self._passing(point, self._machine.transaction_id(call.xid))

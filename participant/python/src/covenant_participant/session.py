@@ -16,8 +16,8 @@ import grpc
 from covenant.v1 import participant_pb2 as pb
 from covenant.v1 import participant_pb2_grpc
 
-from .dialer import KEEP_ALIVE_MS, Dialer
-from .history import Answerer, LookUp
+from covenant_base.dialer import KEEP_ALIVE_MS, Dialer
+from covenant_base.history import Answerer, LookUp
 
 MAX_WAITING_FRAMES = 1_024
 """The maximum number of unsent frames. Beyond it the participant drops the session and joins again."""

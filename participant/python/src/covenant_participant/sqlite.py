@@ -21,8 +21,9 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from uuid import UUID, uuid4
 
+from covenant_base.callbacks import describe, require_synchronous
+
 from . import wire
-from .callbacks import describe, require_synchronous
 from .resource import Blocked, Busy, Resource
 from .values import (
     DUPLICATE_TRANSACTION,

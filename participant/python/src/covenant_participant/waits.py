@@ -17,10 +17,12 @@ import grpc
 from covenant.v1 import lock_pb2 as pb
 from covenant.v1.lock_pb2_grpc import LockServiceStub
 
-from .machine import Call, Machine
+from covenant_base.limits import cut
+
+from .effects import Call
+from .machine import Machine
 from .resource import Blocked
 from .values import No, Xid
-from .wire import cut
 
 MAX_WAITS = 512
 """The maximum number of waiting branches, which is also the most that one report may have. A further one votes NO."""

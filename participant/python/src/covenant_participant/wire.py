@@ -10,13 +10,13 @@ from uuid import UUID
 from covenant.v1 import participant_pb2 as pb
 from covenant.v1 import types_pb2 as types
 
-from .machine import Heard, Say, Seen
+from covenant_base.limits import MAX_FRAME_BYTES, cut
+
+from .effects import Heard, Say, Seen
 from .values import Decision, Floor, Incarnation, No, Operator, Vote, Xid
 
 PROTOCOL_VERSION = 1
 """The version that this package speaks."""
-MAX_FRAME_BYTES = 1 << 20
-"""The longest frame of a session."""
 MAX_SEEN_POSITIONS = 1024
 """The maximum number of coordinator lineages whose position one Hello reports."""
 MAX_CODE_BYTES = 64
@@ -178,8 +178,3 @@ def _reason(no: No) -> types.NoReason:
         return types.NoReason(code=no.code, detail=cut(no.detail, MAX_DETAIL_BYTES))
     detail = f"{json.dumps(cut(no.code, MAX_CODE_BYTES))} is not a valid code for a NO: {no.detail}"
     return types.NoReason(code="INVALID_REASON_CODE", detail=cut(detail, MAX_DETAIL_BYTES))
-
-
-def cut(text: str, bound: int) -> str:
-    """Truncates a text to at most `bound` bytes, at a character boundary."""
-    return text.encode(errors="replace")[:bound].decode(errors="ignore")

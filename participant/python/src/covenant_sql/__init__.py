@@ -9,9 +9,9 @@ The modules `asgi`, `wsgi` and `httpx` carry a transaction across services, and 
 """
 
 from . import _integrations  # noqa: F401
-from ._core.current import outside
-from ._core.formats import CONTEXT_HEADER, RECEIPT_HEADER
-from ._core.guard import Connection
+from ._core.branch.current import outside
+from ._core.branch.guard import Connection
+from ._core.protocol.formats import CONTEXT_HEADER, RECEIPT_HEADER
 from .errors import (
     Aborted,
     AlreadyDone,

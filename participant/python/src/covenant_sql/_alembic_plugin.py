@@ -10,7 +10,7 @@ from typing import Any
 
 from sqlalchemy.dialects.mysql.base import MySQLDialect
 
-from ._core.mysql import AGENT_TABLES
+from ._core.mysql.branch import AGENT_TABLES
 from ._patches import around
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import sys
 
-from ._core.current import AFTER_ENTER
-from ._core.lifecycle import BEFORE_TRANSACTION
-from ._core.setup import AFTER_SETUP, FRAMEWORK_SOURCES
-from ._core.sources import Source
+from ._core.branch.current import AFTER_ENTER
+from ._core.branch.sources import Source
+from ._core.transaction.lifecycle import BEFORE_TRANSACTION
+from ._core.transaction.setup import AFTER_SETUP, FRAMEWORK_SOURCES
 from ._drivers import is_a
 from ._fastapi.requests import note_entered
 from ._fastapi.solver import install

@@ -6,7 +6,7 @@ Every request of that client is a call to a service that takes part in the trans
 servers. A thread without a copy of the block's context needs a client with `transport.bound_to(tx)`.
 """
 
-from ._core.formats import CONTEXT_HEADER, RECEIPT_HEADER
+from ._core.protocol.formats import CONTEXT_HEADER, RECEIPT_HEADER
 from ._http.httpx import AsyncTransport, Transport
 
 __all__ = ["CONTEXT_HEADER", "RECEIPT_HEADER", "AsyncTransport", "Transport"]

@@ -14,12 +14,10 @@ from covenant_client.link import backoff_s
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter
 from covenant_client.waiting import block as _block
 
-from ._core.formats import new_id
-from ._core.lifecycle import Core
-from ._core.opening import LOCK_TIMEOUT_S as LOCK_TIMEOUT_S
-from ._core.opening import TIMEOUT_S as TIMEOUT_S
-from ._core.setup import Setup
-from ._core.state import COMMITTED
+from ._core.branch.state import COMMITTED
+from ._core.protocol.formats import new_id
+from ._core.transaction.lifecycle import Core
+from ._core.transaction.setup import Setup
 from .errors import Aborted, AlreadyDone, Conflict, Error, Misuse, Unknown, effect_of
 from .transaction import AsyncTransaction, BaseTransaction, Transaction, _of_block
 

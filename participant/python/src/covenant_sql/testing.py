@@ -12,7 +12,7 @@ import unittest
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ._core.recording import ACTIVE, Recorded
+from ._core.branch.recording import ACTIVE, Recorded
 from .errors import Misuse
 
 __all__ = ["Recorded", "TestMode", "test_mode"]

@@ -11,12 +11,12 @@ from covenant.v1.types_pb2 import Event
 
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block
 
-from ._core.current import AFTER_ENTER, Entry, binding, enclosing
-from ._core.guard import Connection, connection_of
-from ._core.lifecycle import Core
-from ._core.nesting import Nesting
-from ._core.scope import ENTERED, Scope
-from ._core.state import log
+from ._core.branch.current import AFTER_ENTER, Entry, binding, enclosing
+from ._core.branch.guard import Connection, connection_of
+from ._core.branch.scope import ENTERED, Scope
+from ._core.branch.state import log
+from ._core.transaction.lifecycle import Core
+from ._core.transaction.nesting import Nesting
 from .errors import Misuse
 
 if TYPE_CHECKING:

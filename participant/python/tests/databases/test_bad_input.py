@@ -14,7 +14,7 @@ from pymysql.cursors import SSCursor
 from scripted import eventually
 
 from covenant_sql import Aborted, Covenant, Error, Misuse, SetupError, Transaction, effect_of, reason_of
-from covenant_sql._core import postgres as _postgres
+from covenant_sql._core.postgres import branch as _postgres
 
 from .shop import BOTH, COORDINATOR, ORDERS, STOCK, insert, items, mysql, prepared, sql
 

@@ -29,7 +29,7 @@ from covenant_sql import (
     Transaction,
     Unknown,
 )
-from covenant_sql._core import branch as _branch
+from covenant_sql._core.branch import base as _branch
 
 from .shop import BOTH, COORDINATOR, ORDERS, by_url, engines, insert, items, mysql, prepared, sql
 
@@ -51,7 +51,7 @@ def test_both_commit_or_neither(covenant: Covenant) -> None:
 
 
 def test_only_what_needs_two_phases_reaches_the_coordinator(proxy: Scripted, monkeypatch: Any) -> None:
-    monkeypatch.setattr("covenant_sql._core.directory.RENEWAL_PAUSE_S", 600)
+    monkeypatch.setattr("covenant_sql._core.protocol.directory.RENEWAL_PAUSE_S", 600)
     covenant = by_url(proxy.url)
     with covenant.transaction(key="alone") as tx:
         insert(tx, 1, ("orders",))

@@ -28,8 +28,8 @@ from scripted import TIMEOUT_S, Scripted, eventually
 
 from covenant_client.waiting import BLOCKING, block
 from covenant_sql import Aborted, AsyncCovenant, Conflict, Covenant, Misuse, SetupError, Transaction, outside
-from covenant_sql._core import opening as _opening
-from covenant_sql._core.sources import Lease, Source
+from covenant_sql._core.branch.sources import Lease, Source
+from covenant_sql._core.transaction import opening as _opening
 from covenant_sql.testing import test_mode
 
 from .shop import BOTH, COORDINATOR, ORDERS, STOCK, by_url, engines, insert, items, mysql, prepared, sql

@@ -19,7 +19,7 @@ from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from scripted import TIMEOUT_S, Scripted, eventually
 
 from covenant_sql import Aborted, AsyncCovenant, AsyncTransaction, Covenant, Misuse, SetupError
-from covenant_sql._core import postgres as _postgres
+from covenant_sql._core.postgres import branch as _postgres
 
 from .shop import BOTH, COORDINATOR, ORDERS, STOCK, engines, insert, items, prepared, sql
 

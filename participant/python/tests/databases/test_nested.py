@@ -21,7 +21,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from covenant_client.waiting import BLOCKING, block
 from covenant_sql import Aborted, AsyncCovenant, Conflict, Covenant, Misuse, Transaction, asgi
-from covenant_sql._core.mysql import MysqlBranch
+from covenant_sql._core.mysql.branch import MysqlBranch
 from covenant_sql.httpx import AsyncTransport
 
 from .shop import BOTH, COORDINATOR, ORDERS, STOCK, by_url, engine_url, engines, insert, items, mysql, prepared, sql

@@ -130,7 +130,7 @@ def test_the_deadline_counts_from_the_first_query(shop, monkeypatch):
         with pytest.raises(Aborted, match="DEADLINE_EXCEEDED"):
             session.scalars(select(Stock))
 
-    monkeypatch.setattr("covenant_sql._core.opening.TIMEOUT_S", 0.25)
+    monkeypatch.setattr("covenant_sql._core.transaction.opening.TIMEOUT_S", 0.25)
     shop.run(test)
 
 
@@ -376,7 +376,7 @@ def test_nothing_commits_if_it_cannot_become_a_branch(shop, monkeypatch):
     def test(session):
         write(session)
         with monkeypatch.context() as patch, pytest.raises(InterruptedError):
-            patch.setattr("covenant_sql._core.opening.Opening.adopt", interrupt)
+            patch.setattr("covenant_sql._core.transaction.opening.Opening.adopt", interrupt)
             session.scalars(select(Stock))
         with pytest.raises(Aborted, match="INTERRUPTED"):
             session.add(Stock(id=1))

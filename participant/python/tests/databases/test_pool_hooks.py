@@ -8,7 +8,7 @@ from sqlalchemy import create_engine, event, text
 from sqlalchemy.orm import Session, sessionmaker
 
 from covenant_sql import Covenant, Misuse
-from covenant_sql._core.settings import Server
+from covenant_sql._core.settings.server import Server
 from covenant_sql.sqlalchemy import manage
 
 from .orm import application, url_for

@@ -114,7 +114,7 @@ job.join()
 def test_a_fork_that_waits_for_a_slow_call_lets_other_calls_pass() -> None:
     program = f"""
 import os, threading, covenant_client, scripted
-from covenant_participant import process
+from covenant_base import process
 process.FORK_WAIT_S, slow = 3600, process.Call()
 def ask():
     scripted.eventually(lambda: process._forking)

@@ -15,7 +15,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker
 from sqlalchemy.orm import Session, sessionmaker
 
 from covenant_sql import Aborted, AsyncCovenant, Covenant, Misuse, SetupError, outside, reason_of
-from covenant_sql._core.settings import Server
+from covenant_sql._core.settings.server import Server
 from covenant_sql.sqlalchemy import manage, transaction_of
 
 from .django_shop import setup  # noqa: F401

@@ -10,7 +10,7 @@ from functools import partial
 from itertools import pairwise
 from typing import Any, NamedTuple
 
-from .._core.current import Entry, enclosing
+from .._core.branch.current import Entry, enclosing
 from .._drivers import is_a
 from ..errors import Misuse, marked
 

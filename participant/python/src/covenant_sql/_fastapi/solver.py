@@ -15,7 +15,7 @@ from collections.abc import Callable
 from importlib.machinery import ModuleSpec
 from typing import Any
 
-from .._core.current import without_leftover
+from .._core.branch.current import without_leftover
 from .._patches import around
 from .._versions import check, is_between, needed
 from .requests import REQUEST, Request

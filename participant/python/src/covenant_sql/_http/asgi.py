@@ -7,8 +7,8 @@ from typing import Any
 
 from covenant_client.waiting import ASYNCIO
 
-from .._core.current import without_leftover
-from .._core.formats import CONTEXT_HEADER, RECEIPT_HEADER
+from .._core.branch.current import without_leftover
+from .._core.protocol.formats import CONTEXT_HEADER, RECEIPT_HEADER
 from ..runner import AsyncCovenant, Covenant
 from .serving import Refusal, Served
 

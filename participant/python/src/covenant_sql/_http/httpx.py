@@ -10,7 +10,7 @@ import httpx
 
 from covenant_client.waiting import ASYNCIO, BLOCKING, block
 
-from .._core.formats import CONTEXT_HEADER, RECEIPT_HEADER
+from .._core.protocol.formats import CONTEXT_HEADER, RECEIPT_HEADER
 from .._versions import check
 from ..errors import Aborted, Misuse
 from ..transaction import BaseTransaction, Call, _of_block

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from covenant_client.waiting import Waiter
 
-from .._core.state import log
+from .._core.branch.state import log
 from ..errors import Aborted, Conflict, Deadlock, Error
 from ..runner import AsyncCovenant, Covenant
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from covenant_client.waiting import BLOCKING, block
 
-from .._core.formats import RECEIPT_HEADER
+from .._core.protocol.formats import RECEIPT_HEADER
 from ..runner import Covenant
 from .serving import Refusal, Served
 

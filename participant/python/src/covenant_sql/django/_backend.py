@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, Error, OperationalError, connections
@@ -19,23 +19,19 @@ from django.db.transaction import TransactionManagementError
 
 from covenant_client.waiting import block
 
-from .._core.branch import Branch
-from .._core.mysql import AGENT_TABLES
-from .._core.settings import Server
+from .._core.branch.base import Branch
+from .._core.mysql.branch import AGENT_TABLES
+from .._core.settings.server import Server
 from .._drivers import MysqlDriver
 from .._versions import check
 from ..errors import Aborted, marked
 from ..errors import Error as CovenantError
 from . import _cursors, _raw
+from ._inner_blocks import NO_SAVEPOINT, InnerBlocks
 from ._notes import Notes
 from ._outside import StandIn
 from ._settings import check_drivers, forget_test, name_of, note_alias, report_no_connection, transaction_for_block
 from ._transaction import ThreadTransaction, django_errors, slot_here
-
-if TYPE_CHECKING:
-    from django.db.backends.base.base import BaseDatabaseWrapper as _Base
-else:
-    _Base = object
 
 _SHARED = ("in_atomic_block", "atomic_blocks", "savepoint_ids", "commit_on_exit", "needs_rollback", "rollback_exc")
 _RESET_AT_END = (
@@ -45,8 +41,6 @@ _RESET_AT_END = (
     "run_on_commit",
     "run_commit_hooks_on_set_autocommit_on",
 )
-_NO_SAVEPOINT = "covenant"
-"""Stands in for the savepoint of a block that has none, so that Django reports how the block ends."""
 
 
 class _Blocks(list[Any]):
@@ -83,7 +77,7 @@ def _server_of(alias: str, vendor: str) -> Server:
     return Server(vendor == "mysql")
 
 
-class CovenantMixin(_Base):
+class CovenantMixin(InnerBlocks):
     """Put it before the `DatabaseWrapper` of any backend that is built on Django's for PostgreSQL or MySQL."""
 
     branch: Branch | None = None
@@ -112,7 +106,7 @@ class CovenantMixin(_Base):
         self._watch_commands()
         _cursors.install()
         self.is_aside = False
-        self.covenant_attributes = (vars(self).keys() - before) | vars(CovenantMixin).keys()
+        self.covenant_attributes = (vars(self).keys() - before) | vars(CovenantMixin).keys() | vars(InnerBlocks).keys()
         if self.slot.thread_tx and self.alias in connections.settings:
             self.slot.thread_tx.levels.add(self.alias)
 
@@ -325,7 +319,7 @@ class CovenantMixin(_Base):
             # This would be the outermost block if there were no test.
             thread_tx = self._begin_thread_tx()
             thread_tx.depth = len(blocks) - 1
-            thread_tx.boundary = self.savepoint_ids[-1] = self.savepoint_ids[-1] or _NO_SAVEPOINT
+            thread_tx.boundary = self.savepoint_ids[-1] = self.savepoint_ids[-1] or NO_SAVEPOINT
         elif (
             thread_tx
             and not (atomic.savepoint or thread_tx.rollback_flags.is_set())
@@ -413,74 +407,6 @@ class CovenantMixin(_Base):
             thread_tx.on_commit(self, func, robust)
         else:
             super().on_commit(func, robust)
-
-    # Errors that the application has caught
-
-    def _set_flag(self, name: str, value: Any) -> None:
-        if not (thread_tx := self.span()):
-            vars(self)[name] = value
-        elif name == "needs_rollback" and value and not self.closed_in_transaction:
-            thread_tx.rollback_flags.after_error(self.alias, thread_tx.loses_others(self.alias))
-        elif name == "rollback_exc" and value and not thread_tx.has_block(self.alias):
-            # Django sets this directly after the rollback flag, and only for work that would have run in autocommit mode.
-            thread_tx.rollback_flags.take_back()
-        else:
-            thread_tx.flags[name] = value
-
-    def get_rollback(self) -> bool:
-        return super().get_rollback() or bool((thread_tx := self.span()) and thread_tx.rollback_flags.is_set())
-
-    def set_rollback(self, rollback: bool) -> None:
-        """As in Django, for all aliases."""
-        super().set_rollback(rollback)
-        if thread_tx := self.span():
-            thread_tx.set_rollback(self.alias, rollback)
-
-    def validate_no_broken_transaction(self) -> None:
-        super().validate_no_broken_transaction()
-        if thread_tx := self.span():
-            thread_tx.check_rollback_flags()
-
-    # Savepoints
-
-    def savepoint(self) -> str | None:
-        """As in Django, on all aliases."""
-        if not (thread_tx := self.span()):
-            return super().savepoint()
-        self.validate_thread_sharing()
-        if thread_tx.rollback_flags.is_hidden():
-            # Django sets none either in a block that it knows to be marked.
-            return None
-        self.validate_no_broken_transaction()
-        if thread_tx.is_enclosed:
-            # A test may count the queries of a block that runs none of its own.
-            self._join()
-        return thread_tx.set_savepoint(self)
-
-    def _end_savepoint(self, sid: str, keep: bool) -> bool:
-        """Says whether Django itself must still end it."""
-        if (thread_tx := self.span()) and sid != thread_tx.boundary:
-            self.validate_thread_sharing()
-            if keep or not thread_tx.rollback_flags.is_hidden():
-                self.validate_no_broken_transaction()
-            (thread_tx.release if keep else thread_tx.roll_back_to)(sid, self)
-            return False
-        if thread_tx:
-            try:
-                thread_tx.end(commit=keep)
-            finally:
-                thread_tx.close()
-        return sid != _NO_SAVEPOINT
-
-    def savepoint_commit(self, sid: str) -> None:
-        """As in Django, on all aliases."""
-        with nullcontext() if self._end_savepoint(sid, keep=True) else self._sending_nothing():
-            super().savepoint_commit(sid)
-
-    def savepoint_rollback(self, sid: str) -> None:
-        """As in Django, on all aliases."""
-        with nullcontext() if self._end_savepoint(sid, keep=False) else self._sending_nothing():
-            super().savepoint_rollback(sid)
 
 
 def _shared(name: str) -> property:

@@ -20,14 +20,14 @@ from django.db.backends.utils import CursorWrapper
 
 from covenant_client.waiting import BLOCKING, block
 
-from .._core.current import AFTER_ENTER, AROUND_OUTSIDE, Entry, enclosing
-from .._core.locked import may_lock_tables
-from .._core.mysql import MysqlBranch
-from .._core.scanning import Scan
-from .._core.scope import tick
-from .._core.setup import Setup
-from .._core.state import log
-from .._core.statements import implicit_commit_in
+from .._core.branch.current import AFTER_ENTER, AROUND_OUTSIDE, Entry, enclosing
+from .._core.branch.scope import tick
+from .._core.branch.state import log
+from .._core.mysql.branch import MysqlBranch
+from .._core.mysql.locked import may_lock_tables
+from .._core.settings.scanning import Scan
+from .._core.text.statements import implicit_commit_in
+from .._core.transaction.setup import Setup
 from .._patches import around
 from ..errors import Aborted, Misuse, SetupError, marked, reason_of
 from . import _caches

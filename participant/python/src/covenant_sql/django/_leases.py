@@ -9,12 +9,12 @@ from django.db import connections
 
 from covenant_client.waiting import Waiter, block
 
-from .._core.branch import Branch
-from .._core.current import Entry, enclosing
-from .._core.locked import holds_table_locks
-from .._core.sharing import Change, Seat, Sharing
-from .._core.sources import Lease, Source
-from .._core.state import State
+from .._core.branch.base import Branch
+from .._core.branch.current import Entry, enclosing
+from .._core.branch.sharing import Change, Seat, Sharing
+from .._core.branch.sources import Lease, Source
+from .._core.branch.state import State
+from .._core.mysql.locked import holds_table_locks
 from ..errors import Misuse
 
 

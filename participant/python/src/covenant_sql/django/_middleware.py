@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from covenant_client.waiting import BLOCKING, block
 
-from .._core.formats import CONTEXT_HEADER, RECEIPT_HEADER
+from .._core.protocol.formats import CONTEXT_HEADER, RECEIPT_HEADER
 from .._http.serving import Refusal, Served
 from ._cursors import tell_caches
 from ._settings import covenant

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from covenant_client.waiting import block
 
-from .._core.branch import Branch
-from .._core.scanning import Scan
-from .._core.settings import Server, Settings, is_variable
+from .._core.branch.base import Branch
+from .._core.settings.scanning import Scan
+from .._core.settings.server import Server, Settings, is_variable
 
 _ABOUT_TENANTS = ("search_path", "role", "timezone", "time_zone", "database", "all")
 

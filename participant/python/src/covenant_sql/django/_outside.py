@@ -14,9 +14,9 @@ from django.db import Error, connections
 
 from covenant_client.waiting import BLOCKING, block
 
-from .._core.scanning import Scan
-from .._core.settings import Server, Settings, difference, other_settings
-from .._core.sources import Lease
+from .._core.branch.sources import Lease
+from .._core.settings.scanning import Scan
+from .._core.settings.server import Server, Settings, difference, other_settings
 from .._drivers import Answer, PostgresDriver, Status
 from ._caches import without_levels
 from ._notes import about_tenants

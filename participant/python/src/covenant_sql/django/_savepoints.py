@@ -7,7 +7,7 @@ from django.db.backends.utils import debug_transaction
 
 from covenant_client.waiting import block
 
-from .._core.branch import Branch
+from .._core.branch.base import Branch
 from .._drivers import PostgresDriver, Status
 
 

@@ -13,8 +13,8 @@ from django.core.signals import setting_changed
 from django.db import connections
 from django.db.utils import load_backend
 
-from .._core.failures import code_of_connecting
-from .._core.recording import ACTIVE, Recorded
+from .._core.branch.failures import code_of_connecting
+from .._core.branch.recording import ACTIVE, Recorded
 from .._versions import check
 from ..errors import SetupError
 from ..runner import Covenant

@@ -18,12 +18,12 @@ from django.db import DEFAULT_DB_ALIAS, DatabaseError, OperationalError, connect
 
 from covenant_client.waiting import BLOCKING, Waiter, block
 
-from .._core.branch import Branch
-from .._core.current import Entry, enclosing
-from .._core.failures import code_of_connecting
-from .._core.lifecycle import Core
-from .._core.scope import Scope, tick
-from .._core.state import COMMITTED, ROLLED_BACK, Member, log
+from .._core.branch.base import Branch
+from .._core.branch.current import Entry, enclosing
+from .._core.branch.failures import code_of_connecting
+from .._core.branch.scope import Scope, tick
+from .._core.branch.state import COMMITTED, ROLLED_BACK, Member, log
+from .._core.transaction.lifecycle import Core
 from ..errors import Aborted, Error, Misuse, causes_of, marked
 from ..transaction import Transaction
 from ._caches import Levels

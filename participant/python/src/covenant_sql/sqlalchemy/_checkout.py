@@ -6,9 +6,9 @@ from typing import Any
 from sqlalchemy.engine import Engine
 from sqlalchemy.pool import SingletonThreadPool, StaticPool
 
-from .._core.failures import code_of_connecting
-from .._core.locked import holds_table_locks
-from .._core.sources import Lease
+from .._core.branch.failures import code_of_connecting
+from .._core.branch.sources import Lease
+from .._core.mysql.locked import holds_table_locks
 from ..errors import Misuse
 from ._engines import GIVEN, wait
 from ._seats import Seating

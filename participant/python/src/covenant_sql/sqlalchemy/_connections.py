@@ -9,19 +9,19 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, NamedTuple, Protocol, cast
+from typing import Any, cast
 from weakref import WeakSet
 
-from sqlalchemy.engine import Connection, Dialect, Engine
+from sqlalchemy.engine import Connection, Engine
 
-from .._core.branch import Branch
-from .._core.current import enclosing, is_outside_on_purpose
-from .._core.lifecycle import Core
-from .._core.scope import Scope
-from .._core.settings import other_settings
-from .._core.sharing import Sharing
-from .._core.sources import refuse_direct_use
-from .._core.state import log
+from .._core.branch.base import Branch
+from .._core.branch.current import enclosing, is_outside_on_purpose
+from .._core.branch.scope import Scope
+from .._core.branch.sharing import Sharing
+from .._core.branch.sources import refuse_direct_use
+from .._core.branch.state import log
+from .._core.settings.server import other_settings
+from .._core.transaction.lifecycle import Core
 from .._drivers import PostgresDriver, Status
 from .._fastapi.requests import Holder, note_unfinished
 from ..errors import Aborted, Error, Misuse, marked
@@ -32,40 +32,14 @@ from ._engines import can_wait_here, current_core, name_in, scope_in, wait
 from ._errors import as_driver_error, began_earlier, fail_discarded, in_other_block
 from ._lease import PoolLease
 from ._pool_hooks import has_room
+from ._savepoints import Savepoint
 from ._statements import MYSQL, Query, Trace, trace_of
+from ._users import User
 
 _ONLY_LOOKED_AT = frozenset(
     ("closed", "broken", "info", "record_info", "is_detached", "open", "autocommit", "get_autocommit")
 )
 """The public attributes of a connection through which no statement can be sent."""
-
-
-class User(Protocol):
-    """The session that has made a connection."""
-
-    direct: Direct[Router] | None
-    is_explicit: bool
-
-    def direct_for(self, router: Router) -> Direct[Router] | None:
-        """The transaction in which its query runs, if that needs no branch."""
-
-    def grow(self) -> Branch | None:
-        """Makes a branch of that transaction."""
-
-    def core_for(self, router: Router, statement: object) -> Core | None:
-        """The transaction in which its statement runs."""
-
-    def can_wait(self, dialect: Dialect) -> bool:
-        """Whether its transaction has a connection of that engine, or will get one by itself."""
-
-    def check_commit(self) -> None:
-        """Raises if its connection may not be committed."""
-
-    def ends(self, router: Router, core: Core, keep: bool) -> bool:
-        """Handles `commit()` or `rollback()` of its connection, or else returns False."""
-
-    def owns(self, core: Core) -> bool:
-        """Whether its own commit ends that transaction."""
 
 
 @dataclass(frozen=True)
@@ -84,14 +58,6 @@ class _Written(Holder):
         )
 
 
-class _Savepoint(NamedTuple):
-    sent_name: str
-    core: Core
-    scope: Scope
-    writes_of_others: int
-    written: set[Scope]
-
-
 def is_elsewhere(core: Core) -> bool:
     """Whether the calling code has said that it works outside a transaction, or in another one."""
     return bool((entry := enclosing()) and entry.state is not core.state and (entry.is_open() or not entry.state))
@@ -100,7 +66,7 @@ def is_elsewhere(core: Core) -> bool:
 class Router(Checkout):
     """Stands in for a connection of the pool. It lends that to the branch, unless the database has a branch already."""
 
-    def __init__(self, engine: Engine, user: User | None) -> None:
+    def __init__(self, engine: Engine, user: User[Router] | None) -> None:
         super().__init__(engine)
         self._user = user
         self._branch: Branch | None = None
@@ -108,7 +74,7 @@ class Router(Checkout):
         self._written: set[Scope] = set()
         """Where it has changed a branch since its last `commit()`."""
         self._writes = 0
-        self._savepoints: dict[str, _Savepoint] = {}
+        self._savepoints: dict[str, Savepoint] = {}
         self._notes: dict[str, dict[Any, Any]] = {}
         """Its `info` and `record_info`, if it shares the connection of a branch."""
         self._joins = bool(user or self._given.manager)
@@ -143,7 +109,7 @@ class Router(Checkout):
         """Whether neither a session nor a block ends its transaction."""
         return not (self._user or self._joined())
 
-    def adopt(self, user: User | None) -> None:
+    def adopt(self, user: User[Router] | None) -> None:
         """Makes the application's connection that of a session, for one transaction. None gives it back."""
         self._user, self._is_adopted, self._joins = user, bool(user), True
         self._core = self._joined()
@@ -346,18 +312,18 @@ class Router(Checkout):
         """The statement to send for one of SQLAlchemy's savepoints, or None if its transaction has ended or failed."""
         verb, name = found.groups()
         if verb != "SAVEPOINT" and name in self._savepoints:
-            ours, core, scope, others, written = self._savepoints.pop(name)
-            state = core.state
-            is_undoing = verb.startswith("ROLLBACK") and core is self._joined() and not state.innermost.is_dropped()
-            if is_undoing and (scope.is_dropped() or self._writes_of_others() != others):
-                why = "a savepoint cannot undo exactly its own work, because another session or a child came between"
-                state.fail(Aborted("ROLLED_BACK", f"{why}; use tx.nested() for that"))
-            if state.has_ended or state.failure or scope.is_dropped():
+            saved = self._savepoints.pop(name)
+            is_undoing = (
+                verb.startswith("ROLLBACK") and saved.core is self._joined() and not saved.core.state.innermost.is_dropped()
+            )
+            if is_undoing:
+                saved.check_rollback(self._writes_of_others)
+            if saved.is_gone():
                 return None
-            self._written = written if is_undoing else self._written
+            ours, self._written = saved.sent_name, saved.written if is_undoing else self._written
         elif verb == "SAVEPOINT" and self.route(found[0])[1] and self._core and self._is_in_block():
             core, ours = self._core, self._lease().name_savepoint()
-            self._savepoints[name] = _Savepoint(
+            self._savepoints[name] = Savepoint(
                 ours, core, core.state.innermost, self._writes_of_others(), set(self._written)
             )
         else:
@@ -476,7 +442,7 @@ class Router(Checkout):
         if not self._is_lent:
             self._release(transaction_reset)
 
-    def let_go(self, user: User) -> None:
+    def let_go(self, user: User[Router]) -> None:
         """Returns its idle connection, for which the claim of a key might otherwise wait in a full pool."""
         if self._user is user and not self._is_lent:
             self.seating.note_lost(self._own)

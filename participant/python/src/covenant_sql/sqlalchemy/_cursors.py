@@ -8,10 +8,10 @@ from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import Any, Protocol
 
-from .._core.branch import Branch
-from .._core.locked import may_lock_tables
-from .._core.mysql import MysqlBranch
-from .._core.statements import implicit_commit_in
+from .._core.branch.base import Branch
+from .._core.mysql.branch import MysqlBranch
+from .._core.mysql.locked import may_lock_tables
+from .._core.text.statements import implicit_commit_in
 from ..errors import Error, causes_of
 from ._direct import Direct
 from ._engines import scope_in, wait

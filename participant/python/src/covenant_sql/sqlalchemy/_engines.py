@@ -13,11 +13,11 @@ from sqlalchemy.util import await_only, greenlet_spawn
 
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block
 
-from .._core.current import binding, enclosing, outside
-from .._core.scope import Scope
-from .._core.settings import Server
-from .._core.sources import Lease, Source
-from .._core.state import State
+from .._core.branch.current import binding, enclosing, outside
+from .._core.branch.scope import Scope
+from .._core.branch.sources import Lease, Source
+from .._core.branch.state import State
+from .._core.settings.server import Server
 from .._drivers import is_a, settled
 from .._versions import check
 from ..errors import SetupError

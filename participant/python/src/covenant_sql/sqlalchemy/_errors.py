@@ -7,9 +7,9 @@ from typing import Any
 from sqlalchemy.engine import Dialect
 from sqlalchemy.exc import DBAPIError
 
-from .._core.lifecycle import Core
-from .._core.scope import Scope
-from .._core.sources import Lease
+from .._core.branch.scope import Scope
+from .._core.branch.sources import Lease
+from .._core.transaction.lifecycle import Core
 from ..errors import Aborted, Error, Misuse, causes_of, marked
 from ._lease import PoolLease
 

@@ -7,9 +7,9 @@ from typing import Any
 from sqlalchemy import event
 from sqlalchemy.orm import Session
 
-from .._core.branch import Branch
-from .._core.lifecycle import Core
-from .._core.state import COMMITTED
+from .._core.branch.base import Branch
+from .._core.branch.state import COMMITTED
+from .._core.transaction.lifecycle import Core
 from ..errors import Aborted
 from ._members import Joined
 from ._sessions import part_of

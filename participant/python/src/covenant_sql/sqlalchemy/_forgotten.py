@@ -10,8 +10,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from covenant_base import process
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block
-from covenant_participant import process
 
 _RollBack = Callable[[Waiter], Coroutine[Any, Any, None]]
 _tasks: set[asyncio.Task[None]] = set()

@@ -19,9 +19,9 @@ from sqlalchemy.orm import InstanceState, Session, SessionTransaction
 from sqlalchemy.orm.session import SessionTransactionState
 from sqlalchemy.util import greenlet_spawn
 
-from .._core.current import enclosing
-from .._core.settings import Server
-from .._core.state import ROLLED_BACK, UNKNOWN, log
+from .._core.branch.current import enclosing
+from .._core.branch.state import ROLLED_BACK, UNKNOWN, log
+from .._core.settings.server import Server
 from .._fastapi.requests import REQUEST, note_unfinished
 from .._patches import around
 from ..errors import Misuse, causes_of

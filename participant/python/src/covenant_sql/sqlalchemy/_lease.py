@@ -10,10 +10,10 @@ from typing import Any, Protocol
 
 from sqlalchemy.util import greenlet_spawn
 
-from .._core.branch import Branch
-from .._core.sharing import Sharing
-from .._core.sources import Lease
-from .._core.state import COMMITTED
+from .._core.branch.base import Branch
+from .._core.branch.sharing import Sharing
+from .._core.branch.sources import Lease
+from .._core.branch.state import COMMITTED
 from ._engines import wait
 from ._pool_hooks import Hooks
 

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from sqlalchemy.orm import Session
 
-from .._core.scope import Scope
+from .._core.branch.scope import Scope
 
 _ABSENT = object()
 _COLLECTIONS = (list, dict, set, tuple)

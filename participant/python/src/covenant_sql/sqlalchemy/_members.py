@@ -20,9 +20,9 @@ from sqlalchemy.util import greenlet_spawn
 
 from covenant_client.waiting import Waiter, in_thread
 
-from .._core.lifecycle import MAX_FLUSHES, Core, endless_flush
-from .._core.scope import Scope
-from .._core.state import COMMITTED, ROLLED_BACK, UNKNOWN, Member
+from .._core.branch.scope import Scope
+from .._core.branch.state import COMMITTED, ROLLED_BACK, UNKNOWN, Member
+from .._core.transaction.lifecycle import MAX_FLUSHES, Core, endless_flush
 from ..errors import Aborted, Misuse
 from ._begins import Begins
 from ._connections import Router

@@ -11,9 +11,9 @@ from typing import Any
 from sqlalchemy.engine import Engine
 from sqlalchemy.pool import NullPool, PoolResetState, QueuePool
 
-from .._core.branch import Branch
-from .._core.scanning import Scan
-from .._core.sharing import Seat, Sharing
+from .._core.branch.base import Branch
+from .._core.branch.sharing import Seat, Sharing
+from .._core.settings.scanning import Scan
 from ._engines import wait
 
 _DISCARD_ALL = re.compile(r"\s*DISCARD\s+ALL\b", re.IGNORECASE)

@@ -11,12 +11,12 @@ from sqlalchemy.engine import Engine
 from sqlalchemy.pool import NullPool
 from sqlalchemy.util import greenlet_spawn
 
-from .._core.branch import Branch
-from .._core.scanning import Scan
-from .._core.settings import Settings, difference, local_assignment
-from .._core.sharing import Change, Seat, Sharing
-from .._core.sources import Lease
-from .._core.state import COMMITTED
+from .._core.branch.base import Branch
+from .._core.branch.sharing import Change, Seat, Sharing
+from .._core.branch.sources import Lease
+from .._core.branch.state import COMMITTED
+from .._core.settings.scanning import Scan
+from .._core.settings.server import Settings, difference, local_assignment
 from .._drivers import PostgresDriver, Status
 from ._engines import GIVEN, scope_in, wait
 from ._lease import PoolLease

@@ -12,12 +12,12 @@ from sqlalchemy.orm.session import SessionTransactionState
 
 from covenant_client.waiting import Waiter
 
-from .._core.current import enclosing, is_outside_on_purpose
-from .._core.lifecycle import Core
-from .._core.postgres import PostgresBranch
-from .._core.recording import ACTIVE
-from .._core.scope import Scope
-from .._core.state import ROLLED_BACK
+from .._core.branch.current import enclosing, is_outside_on_purpose
+from .._core.branch.recording import ACTIVE
+from .._core.branch.scope import Scope
+from .._core.branch.state import ROLLED_BACK
+from .._core.postgres.branch import PostgresBranch
+from .._core.transaction.lifecycle import Core
 from .._drivers import Commit, Status
 from .._fastapi.requests import Holder, note_unfinished
 from ..errors import Aborted, Error, Misuse, marked

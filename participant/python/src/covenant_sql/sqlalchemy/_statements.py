@@ -7,8 +7,8 @@ from enum import IntEnum
 from functools import lru_cache
 from typing import NamedTuple
 
-from .._core.postgres import QUERIES
-from .._core.statements import first_word, implicit_commit_in
+from .._core.postgres.branch import QUERIES
+from .._core.text.statements import first_word, implicit_commit_in
 
 _FIRST_WORD = re.compile(r"(?:[\s(]|/\*(?!M?!)[^*]*\*/|--[^\n]*\n)*(\w*)")
 _READS = ("SELECT", "SHOW", "DESCRIBE", "VALUES", "PRAGMA", "WITH", "EXPLAIN")

@@ -1,0 +1,1 @@
+"""Follows the settings by which a connection may choose its tenant."""
