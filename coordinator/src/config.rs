@@ -48,8 +48,8 @@ pub struct Config {
     /// The forced log.
     pub log: Log,
     /// The log in PostgreSQL or on etcd; `data_dir` then holds a replica.
-    #[serde(alias = "cluster")]
-    pub etcd: covenant_cluster::Settings,
+    #[serde(alias = "etcd")]
+    pub cluster: covenant_cluster::Settings,
     /// Connections and sessions.
     pub sessions: Sessions,
 }
@@ -182,7 +182,7 @@ impl Default for Config {
             events: Events::default(),
             sagas: Sagas::default(),
             log: Log::default(),
-            etcd: covenant_cluster::Settings::default(),
+            cluster: covenant_cluster::Settings::default(),
             sessions: Sessions::default(),
         }
     }
@@ -301,29 +301,29 @@ impl Config {
         within!(log.open_timeout_ms, 100, 3_600_000);
         within!(log.force_timeout_ms, 100, 3_600_000);
         within!(log.checkpoint_records, 1, 10_000_000);
-        within!(etcd.lease_ms, 1_000, 600_000);
-        within!(etcd.keep_bytes, 64 << 10, 512 << 20);
-        within!(etcd.copies, 1, 9);
-        if self.etcd.quota_bytes > 0 {
-            within!(etcd.quota_bytes, 1 << 20, 1 << 40);
+        within!(cluster.lease_ms, 1_000, 600_000);
+        within!(cluster.keep_bytes, 64 << 10, 512 << 20);
+        within!(cluster.copies, 1, 9);
+        if self.cluster.quota_bytes > 0 {
+            within!(cluster.quota_bytes, 1 << 20, 1 << 40);
         }
-        if let Some(key) = self.etcd.misplaced_key() {
+        if let Some(key) = self.cluster.misplaced_key() {
             return Err(invalid(
                 key,
                 "set",
                 "off, because the user and TLS of PostgreSQL belong in its URL",
             ));
         }
-        if self.etcd.is_on() && !self.etcd.is_postgres() && self.etcd.place().is_none() {
+        if self.cluster.is_on() && !self.cluster.is_postgres() && self.cluster.place().is_none() {
             // The text before an @ may contain a password.
-            let shown = self.etcd.url.rsplit('@').next().unwrap_or_default();
-            let form = "postgres://USER@HOST/DATABASE, etcd://HOST:PORT,HOST:PORT/PREFIX without a user (see etcd.user and etcd.tls_dir), or off";
-            return Err(invalid("etcd.url", shown, form));
+            let shown = self.cluster.url.rsplit('@').next().unwrap_or_default();
+            let form = "postgres://USER@HOST/DATABASE, etcd://HOST:PORT,HOST:PORT/PREFIX without a user (see cluster.user and cluster.tls_dir), or off";
+            return Err(invalid("cluster.url", shown, form));
         }
-        if self.etcd.is_exposed() && !self.etcd.insecure && !self.insecure {
+        if self.cluster.is_exposed() && !self.cluster.insecure && !self.insecure {
             let way = "a directory with etcd's ca.crt, because etcd is on another machine and anybody between could read and \
-                       forge decisions; or set etcd.insecure = true";
-            return Err(invalid("etcd.tls_dir", &self.etcd.tls_dir, way));
+                       forge decisions; or set cluster.insecure = true";
+            return Err(invalid("cluster.tls_dir", &self.cluster.tls_dir, way));
         }
         within!(sessions.keep_alive_interval_ms, 100, 600_000);
         within!(sessions.keep_alive_timeout_ms, 100, 600_000);

@@ -27,6 +27,7 @@
 //! *Architecture invariant:* nothing that must finish lives in a handler. A handler puts an input into the
 //! loop and waits for the answer; a caller that disconnects changes nothing.
 
+pub mod backup;
 mod clock;
 pub mod config;
 mod databases;
@@ -45,8 +46,6 @@ mod transactions;
 pub use config::Config;
 pub use driver::Unfinished;
 pub use error::Error;
-#[allow(deprecated)]
-pub use lifecycle::deprecated::{serve, serve_reporting, serve_retaining};
 pub use lifecycle::incarnation::{Listeners, Ready};
 pub use lifecycle::restore::renew_lineage;
 pub use lifecycle::server::{Setup, serve_with};

@@ -125,7 +125,7 @@ func startEtcd(t *testing.T) (dir, serve string) {
 	dir, etcd, peers := t.TempDir(), freeAddress(t), "http://"+freeAddress(t)
 	start(t, dir, "etcd", "--data-dir=etcd", "--listen-client-urls=http://"+etcd, "--advertise-client-urls=http://"+etcd, "--listen-peer-urls="+peers,
 		"--initial-advertise-peer-urls="+peers, "--initial-cluster=default="+peers, "--heartbeat-interval=20", "--election-timeout=200")
-	succeed(t, os.WriteFile(filepath.Join(dir, "config.toml"), []byte("[etcd]\nlease_ms = 2000\n"), 0o600))
+	succeed(t, os.WriteFile(filepath.Join(dir, "config.toml"), []byte("[cluster]\nlease_ms = 2000\n"), 0o600))
 	return dir, "serve --init --config=config.toml --log=etcd://" + etcd + "/go"
 }
 

@@ -75,7 +75,7 @@ pub trait LockWaits: Send {
     }
 }
 
-/// Reports on this connection until it is dropped, or the coordinator turns out to be too old. The SDK runs this for its
+/// Reports on this connection until it is dropped. The SDK runs this for its
 /// resource. `authorize` adds credentials to a request.
 pub async fn report(
     name: Name,
@@ -109,7 +109,6 @@ pub async fn report(
             Err(status) => Err(status),
         };
         match ended {
-            Err(status) if status.code() == Code::Unimplemented => return,
             Err(status) if status.code() == Code::InvalidArgument => reporter.warn(status.message()),
             Err(status) => tracing::debug!("the reports of lock waits are interrupted: {status}"),
             Ok(()) => {}

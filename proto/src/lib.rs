@@ -11,7 +11,6 @@ pub mod codec;
 pub mod events;
 pub mod frames;
 mod lists;
-pub mod sentences;
 pub mod time;
 
 /// All files with their imports as an encoded `google.protobuf.FileDescriptorSet`, for server reflection.
@@ -55,3 +54,6 @@ pub mod log {
         tonic::include_proto!("covenant.log.v1");
     }
 }
+
+/// Says what to do about a peer that lacks a call of the last release, or makes one that the last release has replaced.
+pub const TOO_OLD: &str = "is older than 0.1.6; upgrade the whole site to 0.1.6 first";

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! let etcd = Etcd::start(1, "").await?;
-//! let mut cluster = Plan::new()?.on_etcd(&etcd, 3)?.set("etcd.lease_ms", 2000).start().await?;
+//! let mut cluster = Plan::new()?.on_etcd(&etcd, 3)?.set("cluster.lease_ms", 2000).start().await?;
 //! let old = cluster.owner().await?;
 //! cluster.member(old).kill()?;
 //! cluster.commits(&Transfer::new("T", 100)).await?;
@@ -220,7 +220,7 @@ impl Plan {
 
     /// Like [`Plan::on_etcd`], for the log at any URL.
     pub fn sharing(self, url: &str, coordinators: usize) -> Result<Self> {
-        let mut plan = self.set("etcd.url", url).set("etcd.create", true);
+        let mut plan = self.set("cluster.url", url).set("cluster.create", true);
         let mut urls = plan.coordinator.url();
         for number in 2..=coordinators {
             let other = plan.coordinator.sibling(&format!("c{number}"))?;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use anyhow::{Context, Result};
-use covenant_postgres_server::{Installed, Server};
+use covenant_servers::postgres::{Installed, Server};
 use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
 

@@ -128,7 +128,7 @@ impl Feed {
         Ok(self.link.ask(timeout, call).await?.into_inner().letters)
     }
 
-    /// Tells the coordinator whether this consumer can deliver. An older coordinator answers [`Error::WrongServer`].
+    /// Tells the coordinator whether this consumer can deliver.
     pub async fn report_delivery(
         &self,
         request: &ReportDeliveryRequest,

@@ -3,14 +3,12 @@
 //! Unlike etcd, such a database can go back in time as a part of its ordinary life. Only a process that knew the log
 //! before can tell whether it has, so without one an operator must say so.
 
-use std::time::Duration;
-
-use covenant_proto::sentences::ACCEPT_LOG;
+use std::time::Instant;
 
 use crate::log::{Closure, Cursor, Owner, State, Unchecked};
 use crate::replica::{each_batch, place};
 use crate::store::Change;
-use crate::witness::Accident;
+use crate::witness::{Event, Verdict};
 use crate::{Error, Member, lock};
 
 /// A rewritten log begins this far after all known replicas and batches, so that every other member loads it anew.
@@ -66,9 +64,19 @@ impl Member {
             return Err(why.to_owned());
         }
         if let Some(entry) = audit(accepted) {
-            lock(&self.witness).accepted = Some((Accident::of(&state), entry));
+            lock(&self.witness).step(Event::Accepted(&state, entry));
         }
         Ok(Some(accepted))
+    }
+
+    /// The coordinator at which an operator must accept the log, if this member waits for that.
+    pub fn accept_at(&self) -> Option<String> {
+        let best = match self.problem()?.0 {
+            "LOG_MOVED" => None,
+            "LOG_WENT_BACK" => self.longer_replica(),
+            _ => return None,
+        };
+        Some(best.unwrap_or_else(|| self.address.clone()))
     }
 
     /// The address of the live member with the longest replica, if that is longer than this one's.
@@ -84,20 +92,11 @@ impl Member {
 
     /// H12: whether the log may be taken where it is now.
     pub(crate) fn may_take_here(&self, state: &State) -> Result<bool, Error> {
-        let witness = lock(&self.witness);
-        let (Some(change), Some(last), Some((_, since))) = (state.change(), &state.owner, &witness.moved)
-        else {
-            return Ok(true);
+        let change = match lock(&self.witness).verdict(Instant::now(), state, self.replica.is_borrowed()) {
+            Verdict::Take => return Ok(true),
+            Verdict::Wait => return Ok(false),
+            Verdict::AskOperator(change) => change,
         };
-        // A member whose replica has more gets one lease to close the log.
-        let lease = Duration::from_millis(last.lease_ms);
-        if witness.vouches(state, last, self.replica.is_borrowed()) || witness.acceptance(state).is_some() {
-            return Ok(since.elapsed() > lease);
-        }
-        // The last owner may still take it.
-        if change == Change::Timeline && witness.has_followed && since.elapsed() < 2 * lease {
-            return Ok(false);
-        }
         let what = match change {
             Change::Database => "was loaded from a dump, or its server was upgraded".to_owned(),
             Change::Timeline => {
@@ -105,7 +104,8 @@ impl Member {
                     .to_owned()
             }
             Change::Hosts => {
-                let hosts = last.place.as_ref().map(|place| place.hosts.join(","));
+                let place = state.owner.as_ref().and_then(|last| last.place.as_ref());
+                let hosts = place.map(|place| place.hosts.join(","));
                 format!(
                     "was last used at {}, so this is a clone or a new address",
                     hosts.unwrap_or_default()
@@ -113,26 +113,10 @@ impl Member {
             }
         };
         Err(Error::Moved(format!(
-            "the log's database {what}. If no other copy of it is in use, run `{ACCEPT_LOG} --endpoint {} \
+            "the log's database {what}. If no other copy of it is in use, run `covenant log accept --endpoint {} \
              --reason WHY`",
             self.address
         )))
-    }
-
-    /// H13: what the next owner must know before it trusts the log's end; `None` if a running process vouches for that.
-    pub(crate) fn unchecked_at_take(&self, state: &State) -> Option<Unchecked> {
-        let witness = lock(&self.witness);
-        let was_owner = state
-            .owner
-            .as_ref()
-            .is_some_and(|last| witness.was_last_owner(last));
-        let is_known = state.change().is_none() && (witness.is_warm || was_owner || state.end() == 0);
-        if state.place.is_none() || is_known {
-            return None;
-        }
-        let mut unchecked = state.unchecked.clone().unwrap_or_default();
-        unchecked.audit = witness.acceptance(state).or(unchecked.audit);
-        Some(unchecked)
     }
 
     /// H14: once an operator has said so, uploads this member's replica beside a log that has gone back, and then
@@ -142,7 +126,7 @@ impl Member {
         let (Some(audit), Some(own)) = (audit, self.replica.cursor()) else {
             let best = self.longer_replica().unwrap_or_else(|| self.address.clone());
             return Err(Error::WentBack(format!(
-                "{}. Start every coordinator that still has its directory, and run `{ACCEPT_LOG} --endpoint {best} \
+                "{}. Start every coordinator that still has its directory, and run `covenant log accept --endpoint {best} \
                  --reason WHY`",
                 seen.closed.as_deref().unwrap_or_default()
             )));
@@ -158,11 +142,9 @@ impl Member {
         // Another member may be uploading, and its batches must then stay.
         let begun = self.wait(self.log.begin_rewrite(seen, beginning))?;
         // If this try fails, the operator decides about the next, because each one writes the whole log.
-        lock(&self.witness).accepted = None;
+        lock(&self.witness).step(Event::UsedAcceptance);
         (begun.rewrite == Some(beginning)).ok_or_else(interrupted)?;
-        while let Some(postgres) = self.log.postgres()
-            && self.wait(postgres.delete_uploads_below(beginning.offset))?
-        {}
+        while self.wait(self.log.store.delete_uploads_below(beginning.offset))? {}
         tracing::info!("writing the log again from this coordinator's replica");
         let end = each_batch(&self.replica, beginning, |cursors, batch| {
             let state = self.wait(self.log.append_rewrite(seen, cursors, batch.into()))?;

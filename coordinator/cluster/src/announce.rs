@@ -9,7 +9,7 @@ use futures_util::future::{join, join_all};
 
 use crate::log::Presence;
 use crate::member::Task;
-use crate::pulse::Pulse;
+use crate::store::Pulse;
 use crate::view::{ANNOUNCE_PERIOD, DISCONNECTED_AFTER, Seen};
 use crate::{Access, Error, Member, lock};
 
@@ -35,7 +35,7 @@ pub(crate) async fn run(member: Weak<Member>) {
 async fn announce(member: &Member, has_tested: &mut bool) -> Result<(), Error> {
     let may_be_idle = lock(&member.view).is_idle();
     let pulse = Pulse::of(lock(&member.presence).process);
-    let is_idle = may_be_idle && pulse.beat(member.log.etcd(), PULSE_TIMEOUT).await;
+    let is_idle = may_be_idle && member.log.store.beat(pulse, PULSE_TIMEOUT).await;
     let certificate = member.credentials.certificate();
     let is_testing = (lock(&member.presence).databases.as_ref())
         .map(|all| all.values().any(|one| *one == Access::Untested));
@@ -70,7 +70,7 @@ async fn listen(member: &Member) {
     let idle = |seen: &Seen| seen.presence.is_idle.then_some(seen.presence.process);
     let processes = Vec::from_iter(lock(&member.view).members.values().filter_map(idle));
     let ask = |process: u64| async move {
-        let silence = Pulse::of(process).silence(member.log.etcd());
+        let silence = member.log.store.silence(Pulse::of(process));
         if let Ok(Ok(Some(silence))) = tokio::time::timeout(PULSE_TIMEOUT, silence).await {
             let mut view = lock(&member.view);
             for seen in view

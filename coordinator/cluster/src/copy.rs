@@ -58,11 +58,9 @@ impl Copier {
     pub fn has_left_for(&self, target: &Self, directory: &Path) -> Result<bool, Error> {
         let is_closed = self.wait(self.log.state())?.has_moved_to(directory);
         let role = covenant_journal::owner(directory).ok().flatten();
-        self.wait(target.log.check_settings())?;
+        self.wait(target.log.store.check_settings())?;
         let Some(head) = self.wait(target.log.state())?.head else {
-            if let Some(postgres) = target.log.postgres() {
-                self.wait(postgres.check_may_create())?;
-            }
+            self.wait(target.log.store.check_may_create())?;
             return Ok(is_closed && role.is_some_and(|role| role == PLAIN_ROLE));
         };
         let role = role
@@ -87,11 +85,9 @@ impl Copier {
         progress: impl FnMut(u64),
     ) -> Result<bool, Error> {
         let mut state = self.wait(self.log.read(None))?;
-        if let Some(postgres) = self.log.postgres() {
-            self.wait(postgres.check_settings())?;
-            if state.head.is_none() {
-                self.wait(postgres.check_may_create())?;
-            }
+        self.wait(self.log.store.check_settings())?;
+        if state.head.is_none() {
+            self.wait(self.log.store.check_may_create())?;
         }
         let is_plain = !crate::is_replica(directory);
         let role = if is_plain { PLAIN_ROLE } else { REPLICA_ROLE };
@@ -109,7 +105,7 @@ impl Copier {
             .filter(|cursor| state.head.is_some_and(|head| head.log == cursor.log));
         let cursor = match (ours, state.closure()) {
             (Some(cursor), Some(Closure::Unfinished)) => cursor,
-            (Some(_), None) if !is_plain => return Ok(state.start == 0 || self.settings.is_postgres()),
+            (Some(_), None) if !is_plain => return Ok(state.start == 0 || self.log.store.keeps_history()),
             _ if is_plain => return Err(self.has_log_already()),
             _ => return Err(self.not_continued()),
         };
@@ -125,7 +121,8 @@ impl Copier {
             // The replica has been served since the move, so the store was restored from an old copy.
             return Err(self.not_continued());
         }
-        let fits = self.settings.is_postgres() || state.end() > 0 || end.offset <= self.settings.keep_bytes;
+        let fits =
+            self.log.store.keeps_history() || state.end() > 0 || end.offset <= self.settings.keep_bytes;
         if fits {
             self.upload(&replica, beginning, progress)?;
         }
@@ -178,8 +175,8 @@ impl Copier {
         let is_behind = replica
             .cursor()
             .is_none_or(|own| own.log == head.log && own.offset < state.start);
-        if let Some(postgres) = self.log.postgres().filter(|_| is_behind) {
-            fold::load(&self.log, postgres, &replica, &state, |bytes| {
+        if self.log.store.keeps_history() && is_behind {
+            fold::load(&self.log, &replica, &state, |bytes| {
                 progress(bytes);
                 true
             })?;
@@ -271,7 +268,7 @@ impl Copier {
         replica.image.note_end(last)?;
         journal.close()?;
         // No coordinator runs, so nobody knows whether PostgreSQL was put back from a snapshot (H13).
-        let is_unchecked = self.settings.is_postgres() || state.unchecked.is_some();
+        let is_unchecked = self.log.store.can_go_back() || state.unchecked.is_some();
         let doubted = state.unchecked.and_then(|one| one.end);
         let doubted = doubted.unwrap_or(DoubtedEnd::renewed(None, last, [0; 2]));
         end::write(directory, is_unchecked.then_some(doubted))?;
@@ -306,10 +303,7 @@ impl Copier {
     }
 
     fn has_log_already(&self) -> Error {
-        self.refusal(match self.settings.is_postgres() {
-            true => "already has a log; give another database, or drop the schema covenant_log if that log was moved out",
-            false => "already has a log; give another /PREFIX",
-        })
+        self.refusal(&format!("already has a log; {}", self.log.store.way_to_room()))
     }
 
     fn refusal(&self, why: &str) -> Error {
@@ -327,7 +321,7 @@ impl Copier {
             return Error::NoPeer(format!("its batch at offset {} was deleted", cursor.offset));
         }
         let why = "it lacks what a replica has, so etcd has lost data; follow docs/operating/runbook.md, LOG_CLOSED";
-        let why = if self.settings.is_postgres() {
+        let why = if self.log.store.can_go_back() {
             WENT_BACK
         } else {
             why

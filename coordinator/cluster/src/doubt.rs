@@ -12,8 +12,9 @@ use tonic::transport::Channel;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
+use crate::channel::channel;
 use crate::log::Owner;
-use crate::{Member, etcd, lock};
+use crate::{Member, lock};
 
 /// How often the owner looks for a doubt, and a standby for a new owner.
 const LOOK_PERIOD: Duration = Duration::from_millis(50);
@@ -55,7 +56,7 @@ fn watched(member: &Arc<Member>) -> Option<Owner> {
 async fn watch(member: &Weak<Member>, owner: &Owner) -> Option<()> {
     let uri: http::Uri = owner.address.parse().ok()?;
     let dialer = Dialer::new(&uri, Some(&member.upgrade()?.credentials)).ok()?;
-    let connect = || etcd::channel(uri.clone(), dialer.clone().expecting(Role::Coordinator));
+    let connect = || channel(uri.clone(), dialer.clone().expecting(Role::Coordinator));
     loop {
         if breaks(connect()).await && refuses(connect).await {
             // If this fails, the lease remains.

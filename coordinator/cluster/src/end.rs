@@ -79,7 +79,7 @@ impl LogEnd {
         };
         match suspect {
             Some((None, _)) => false,
-            Some(_) => self.is_unchecked() || leadership.is_some_and(|it| it.member.is_on_postgres()),
+            Some(_) => self.is_unchecked() || leadership.is_some_and(|it| it.member.log.store.can_go_back()),
             None => leadership
                 .and_then(|it| it.unchecked())
                 .is_some_and(|one| one.has_lost),

@@ -5,10 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use covenant_proto::log::v1::{ImageChange, ImageChanges};
+use covenant_proto::log::v1::ImageChanges;
 
 use crate::log::{Folded, Log, State};
-use crate::postgres::Postgres;
 use crate::replica::{Position, decode};
 use crate::store::Fold;
 use crate::{Error, Replica};
@@ -58,22 +57,17 @@ pub(crate) fn first_batches(
 /// The replica is left without a position if the log's start or its place changes meanwhile.
 pub(crate) fn load(
     log: &Log,
-    postgres: &Postgres,
     replica: &Replica,
     before: &State,
     mut progress: impl FnMut(u64) -> bool,
 ) -> Result<(), Error> {
     replica.clear()?;
     let cursor = before.beginning();
-    let page = |after: Vec<u8>| {
-        let postgres = postgres.clone();
-        log.runtime
-            .spawn(async move { postgres.values_after(after).await })
-    };
+    let page = |after: Vec<u8>| log.runtime.spawn(log.store.values_after(after));
     let (mut next, mut bytes) = (page(Vec::new()), 0);
     let format = before.folded.map_or(0, |folded| folded.format);
     loop {
-        let rows = log
+        let changes = log
             .runtime
             .block_on(next)
             .map_err(|error| Error::Database(error.to_string()))??;
@@ -81,19 +75,9 @@ pub(crate) fn load(
         if (now.beginning(), &now.place) != (cursor, &before.place) || !progress(bytes) {
             return Ok(());
         }
-        let Some(last) = rows.last() else { break };
+        let Some(last) = changes.last() else { break };
         // The server reads the next page while this one is written.
-        next = page(last.get(0));
-        let change = |row: &tokio_postgres::Row| {
-            let (space, key) = row.get::<_, &[u8]>(0).split_first().unwrap_or((&u8::MAX, &[]));
-            ImageChange {
-                space: (*space).into(),
-                key: key.to_vec(),
-                value: Some(row.get(1)),
-                with_previous: false,
-            }
-        };
-        let changes = Vec::from_iter(rows.iter().map(change));
+        next = page([&[last.space as u8], &last.key[..]].concat());
         let values = changes.iter().flat_map(|one| &one.value);
         bytes += values.map(|value| value.len() as u64).sum::<u64>();
         replica.write(&ImageChanges {

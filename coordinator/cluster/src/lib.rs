@@ -10,23 +10,20 @@
 
 mod accidents;
 mod announce;
+mod channel;
 mod copy;
 mod doubt;
 mod end;
 mod error;
-mod etcd;
 mod fitness;
 mod fold;
+mod health;
 mod lacks;
 mod log;
 mod member;
-mod postgres;
 mod probe;
-mod pulse;
 mod replica;
 mod settings;
-mod space;
-mod space_watch;
 mod standby;
 mod start;
 mod store;

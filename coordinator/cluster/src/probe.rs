@@ -1,9 +1,7 @@
 //! Looks at a shared log without becoming a member of its cluster, and creates the log for a first start.
 
-use crate::log::{Log, Store};
-use crate::postgres::Postgres;
-use crate::space::Space;
-use crate::{Error, Identities, Settings, etcd, space_watch};
+use crate::log::Log;
+use crate::{Error, Identities, Settings};
 
 /// A connection to the store of one log.
 pub struct Probe {
@@ -30,10 +28,10 @@ impl Probe {
     /// # Errors
     /// If the store would refuse or could lose a coordinator's writes, or the log is closed for good.
     pub async fn has_log(&self) -> Result<bool, Error> {
-        self.log.check_settings().await?;
+        self.log.store.check_settings().await?;
         let state = self.log.confirmed_state().await?;
-        if let Some(postgres) = self.log.postgres().filter(|_| state.head.is_none()) {
-            postgres.check_may_create().await?;
+        if state.head.is_none() {
+            self.log.store.check_may_create().await?;
         }
         let closed = state.closed.clone().filter(|_| !state.has_gone_back());
         closed.map_or(Ok(state.head.is_some()), |why| Err(Error::Closed(why)))
@@ -57,39 +55,17 @@ impl Probe {
 
     /// What does not stop a start, but needs an operator sooner or later: a member that does not answer, or too little room.
     pub async fn warnings(&self) -> Vec<String> {
-        let etcd = match &self.log.store {
-            Store::Etcd(etcd) => etcd,
-            Store::Postgres(postgres) => {
-                return self
-                    .warnings_of(postgres)
-                    .await
-                    .unwrap_or_else(|why| vec![why.to_string()]);
-            }
-        };
-        let (mut warnings, mut spaces) = (Vec::new(), Vec::new());
-        let mut is_size_denied = false;
-        for (address, size) in etcd.addresses().zip(etcd.sizes().await) {
-            match size {
-                Ok(size) => spaces.push(Space::of(&size, &self.settings)),
-                Err(status) if status.code() == tonic::Code::PermissionDenied => is_size_denied = true,
-                Err(status) => warnings.push(format!(
-                    "the member {address} cannot be used: {}",
-                    etcd::describe(&status)
-                )),
-            }
-        }
-        let fullest = Space {
-            is_compaction_denied: self.settings.compact && etcd.may_compact().await == Some(false),
-            ..Space::fullest(spaces)
-        };
-        warnings.extend(space_watch::warning(&fullest, &self.settings, is_size_denied));
-        warnings.extend(fullest.problems().into_iter().map(|(_, why)| why));
-        warnings
+        self.try_warnings()
+            .await
+            .unwrap_or_else(|why| vec![why.to_string()])
     }
 
-    async fn warnings_of(&self, postgres: &Postgres) -> Result<Vec<String>, Error> {
-        let (mut warnings, state) = (Vec::from_iter(postgres.warning()), self.log.state().await?);
-        warnings.extend(postgres.health().await?.1.into_iter().map(|(_, why)| why));
+    async fn try_warnings(&self) -> Result<Vec<String>, Error> {
+        let mut warnings = self.log.store.warnings(&self.settings).await?;
+        let state = match self.log.store.can_go_back() {
+            true => self.log.state().await?,
+            false => return Ok(warnings),
+        };
         if state.change().is_some() || state.has_gone_back() {
             let why = "the log's database has failed over, was restored or is a clone, so nothing is decided; \
                 `covenant status` says how to go on";

@@ -1,4 +1,4 @@
-//! The table `[cluster]` of the coordinator's configuration, whose other name is `[etcd]`.
+//! The table `[cluster]` of the coordinator's configuration.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -86,7 +86,7 @@ impl Settings {
     /// A key that is set, although only etcd could use it. To ignore it would leave the connection unprotected.
     #[must_use]
     pub fn misplaced_key(&self) -> Option<&'static str> {
-        let keys = [("etcd.user", &self.user), ("etcd.tls_dir", &self.tls_dir)];
+        let keys = [("cluster.user", &self.user), ("cluster.tls_dir", &self.tls_dir)];
         let found = keys
             .into_iter()
             .find(|(_, value)| self.is_postgres() && given(value).is_some());

@@ -9,12 +9,14 @@ use covenant_net::{Dialer, Role};
 use covenant_proto::v1::CopyReplicaRequest;
 use covenant_proto::v1::cluster_service_client::ClusterServiceClient;
 
+use crate::channel::{channel, describe};
 use crate::fitness::Fitness;
 use crate::log::{Closure, Cursor, Owner, READ_BYTES, State, WENT_BACK};
 use crate::member::Task;
 use crate::replica::{Position, decode};
 use crate::view::Seen;
-use crate::{Error, Member, Tenure, doubt, etcd, fold, lock, upkeep};
+use crate::witness::Event;
+use crate::{Error, Member, Tenure, doubt, fold, lock, upkeep};
 
 /// How often an up-to-date standby polls for new batches.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
@@ -60,7 +62,7 @@ impl Member {
             match looked {
                 Err(error) if error.is_transient() => {
                     self.note(Task::Log, Some(&error));
-                    lock(&self.witness).lose_sight();
+                    lock(&self.witness).step(Event::LostSight);
                     if matches!(error, Error::Moved(_) | Error::WentBack(_)) {
                         self.set_progress(false, 0);
                         follower.waiting();
@@ -100,7 +102,7 @@ impl Member {
         };
         let pulse_silence = self.wait(self.log.pulse_silence(&state))?;
         lock(&self.view).update(&state, pulse_silence);
-        lock(&self.witness).see(&state);
+        lock(&self.witness).step(Event::Read(&state));
         self.replica.note_source(&state);
         let is_at_end = match state.closure() {
             Some(Closure::Rewriting) => Ok(true),
@@ -119,7 +121,7 @@ impl Member {
         }
         self.is_new.store(false, Ordering::Relaxed);
         follower.caught_up(&self.replica.image);
-        lock(&self.witness).catch_up(&state);
+        lock(&self.witness).step(Event::CaughtUp(Instant::now(), &state));
         let may_take = self.may_take_here(&state)?;
         self.set_progress(true, self.progress().1);
         if may_take && self.is_free(&state) && !self.has_left.load(Ordering::Acquire) {
@@ -133,12 +135,12 @@ impl Member {
     /// Reads the log after the replica's end. Until that has worked once, it also checks the store.
     fn read_from(&self, cursor: Option<Cursor>) -> Result<State, Error> {
         let is_checked = self.limits_fit.load(Ordering::Relaxed);
-        if let Some(postgres) = self.log.postgres().filter(|_| !is_checked) {
-            self.wait(postgres.update_functions())?;
+        if !is_checked {
+            self.wait(self.log.store.update())?;
         }
         let state = self.wait(self.log.read(cursor.map(|cursor| cursor.offset)))?;
         if !is_checked {
-            self.wait(self.log.check_settings())?;
+            self.wait(self.log.store.check_settings())?;
             self.limits_fit.store(true, Ordering::Relaxed);
         }
         Ok(state)
@@ -146,9 +148,7 @@ impl Member {
 
     /// Creates the log that the store lacks, if this member may.
     fn create(&self) -> Result<(), Error> {
-        if let Some(postgres) = self.log.postgres() {
-            self.wait(postgres.check_standbys())?;
-        }
+        self.wait(self.log.store.check_standbys())?;
         if !self.settings.create {
             return Err(Error::NoLog(self.log.url.clone()));
         }
@@ -164,7 +164,7 @@ impl Member {
         else {
             self.set_progress(false, head.offset);
             follower.reset();
-            lock(&self.witness).followed = None;
+            lock(&self.witness).step(Event::FellBehind);
             return self.replace_replica(state, head).map(|()| false);
         };
         let (was_ready, behind) = (self.progress().0, head.offset.saturating_sub(cursor.offset));
@@ -308,7 +308,11 @@ impl Member {
         let owner = self.next_owner(seen)?;
         lock(&self.attempt).0 = Some(owner.token);
         let sent = Instant::now();
-        let state = self.wait(self.log.take(seen, end, &owner, self.unchecked_at_take(seen)))?;
+        let state =
+            self.wait(
+                self.log
+                    .take(seen, end, &owner, lock(&self.witness).unchecked_at_take(seen)),
+            )?;
         if !state.is_owned_by(&owner) {
             return Ok(None);
         }
@@ -323,7 +327,7 @@ impl Member {
                 "a URL leads to another database than the log's, which delays each takeover; `covenant config check` names it"
             );
         }
-        lock(&self.witness).own(&owner);
+        lock(&self.witness).step(Event::Took(&owner));
         self.replica.note_source(&state);
         let (members, databases) = (seen.members.clone(), seen.databases.clone());
         let unchecked = state.unchecked.clone();
@@ -348,9 +352,9 @@ impl Member {
     }
 
     fn replace_replica(&self, state: &State, head: Cursor) -> Result<(), Error> {
-        if let Some(postgres) = self.log.postgres().filter(|_| state.start > 0) {
+        if self.log.store.keeps_history() && state.start > 0 {
             let mut logged = None;
-            return fold::load(&self.log, postgres, &self.replica, state, |bytes| {
+            return fold::load(&self.log, &self.replica, state, |bytes| {
                 if logged.replace(bytes / PROGRESS_BYTES) != Some(bytes / PROGRESS_BYTES) {
                     tracing::info!(
                         bytes,
@@ -397,14 +401,14 @@ impl Member {
     }
 
     fn copy_from(&self, peer: &str, log: u64) -> Result<(), Error> {
-        let failed = |status: tonic::Status| Error::NoPeer(etcd::describe(&status));
+        let failed = |status: tonic::Status| Error::NoPeer(describe(&status));
         let uri: http::Uri = peer
             .parse()
             .map_err(|_| Error::NoPeer("its address is not a URL".to_owned()))?;
         let dialer =
             Dialer::new(&uri, Some(&self.credentials)).map_err(|why| Error::NoPeer(why.to_string()))?;
         let asked = async {
-            let channel = etcd::channel(uri, dialer.expecting(Role::Coordinator));
+            let channel = channel(uri, dialer.expecting(Role::Coordinator));
             ClusterServiceClient::new(channel)
                 .copy_replica(CopyReplicaRequest {})
                 .await
@@ -424,7 +428,7 @@ impl Member {
                 if self.replica.cursor().is_some() {
                     tracing::warn!(
                         "etcd has already deleted batches that this replica lacks; if this repeats, raise \
-                         etcd.keep_bytes"
+                         cluster.keep_bytes"
                     );
                 }
                 self.replica.clear()?;

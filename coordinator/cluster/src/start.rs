@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{About, Error, Member, Replica, Settings, announce, doubt, space_watch};
+use crate::{About, Error, Member, Replica, Settings, announce, doubt, health};
 
 impl Member {
     /// Checks the settings, and only then opens the replica. [`Member::stand_by`] comes next.
@@ -17,7 +17,7 @@ impl Member {
         let member = Arc::new(Self::unstarted(settings, about, replica)?);
         let runtime = member.log.runtime;
         runtime.spawn(announce::run(Arc::downgrade(&member)));
-        runtime.spawn(space_watch::run(Arc::downgrade(&member)));
+        runtime.spawn(health::run(Arc::downgrade(&member)));
         runtime.spawn(doubt::run(Arc::downgrade(&member)));
         Ok(member)
     }

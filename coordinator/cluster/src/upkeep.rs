@@ -1,4 +1,4 @@
-//! Runs the owner's periodic work: heartbeats, deleting old batches, and compacting etcd.
+//! Runs the owner's periodic work: heartbeats, deleting old batches, and tidying the store.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -9,20 +9,15 @@ use tokio::time::timeout_at;
 use crate::fitness::Fitness;
 use crate::log::{Owner, State};
 use crate::member::Task;
-use crate::pulse::Pulse;
+use crate::store::{Pulse, Upkeep};
 use crate::view::{ANNOUNCE_PERIOD, View};
+use crate::witness::Event;
 use crate::{Error, Member, Settings, Tenure, doubt, fold, lock};
 
 /// The maximum amount of log that one transaction deletes, because etcd does nothing else meanwhile.
 const MAX_TRIM_BYTES: u64 = 4 << 20;
 
 const TIDY_PERIOD: Duration = Duration::from_millis(100);
-
-/// The time between compactions of etcd's history, unless `keep_bytes` are written sooner.
-const COMPACT_PERIOD: Duration = Duration::from_secs(300);
-
-/// The same while etcd is short of space.
-const URGENT_COMPACT_PERIOD: Duration = Duration::from_secs(2);
 
 /// A member that has been silent for this long is taken off the list. It comes back by starting.
 const FORGET_AFTER: Duration = Duration::from_secs(24 * 3_600);
@@ -58,7 +53,7 @@ async fn renew(leadership: Weak<Tenure>) -> Option<()> {
         let state = leadership.insist(renew).await?;
         leadership.extend(*lock(&tried));
         lock(&member.view).update(&state, Some(Duration::ZERO));
-        lock(&member.witness).follow(&state);
+        lock(&member.witness).step(Event::Renewed(&state));
         let keeps_too_much = member.settings.keeps_too_much(lock(&member.view).kept_bytes());
         leadership
             .is_full
@@ -77,7 +72,7 @@ async fn heartbeat(member: &Member, owner: &Owner, is_doubted: bool) -> Result<S
     let (log, pulse) = (&member.log, Pulse::of(owner.token));
     // etcd counts the space that a compaction has freed only at a later write.
     let is_idle = lock(&member.view).is_idle() && !member.space().is_full();
-    if is_doubted || !is_idle || !pulse.beat(log.etcd(), member.settings.lease() / 10).await {
+    if is_doubted || !is_idle || !log.store.beat(pulse, member.settings.lease() / 10).await {
         return log.renew(owner, owner).await;
     }
     let state = log.read(None).await?;
@@ -88,9 +83,7 @@ async fn heartbeat(member: &Member, owner: &Owner, is_doubted: bool) -> Result<S
 }
 
 async fn tidy(leadership: Weak<Tenure>) -> Option<()> {
-    // The revision up to which the next compaction goes, with the log's end and the time at that revision.
-    let (mut planned, mut start, mut is_behind) = (None, 0, false);
-    let mut may_have_replaced = true;
+    let (mut upkeep, mut start, mut is_behind) = (Upkeep::default(), 0, false);
     loop {
         if !is_behind {
             tokio::time::sleep(TIDY_PERIOD).await;
@@ -104,7 +97,7 @@ async fn tidy(leadership: Weak<Tenure>) -> Option<()> {
             let gone = view.members.values().find(|seen| seen.silence() > FORGET_AFTER);
             (
                 view.state.clone(),
-                needless_below(&view, settings),
+                needless_below(&view, settings, log.store.keeps_history()),
                 gone.map(|seen| seen.presence.address.clone()),
             )
         };
@@ -114,39 +107,20 @@ async fn tidy(leadership: Weak<Tenure>) -> Option<()> {
             start = trim(&leadership, start, needless).await?;
         }
         // One fold in each period is slower than a full load.
-        is_behind = settings.is_postgres() && start > before && needless > start + MAX_TRIM_BYTES;
+        is_behind = log.store.keeps_history() && start > before && needless > start + MAX_TRIM_BYTES;
         if let Some(address) = gone {
             leadership.insist(|| log.forget(&address)).await?;
         }
-        if let Some(postgres) = log.postgres().filter(|_| may_have_replaced) {
-            may_have_replaced = postgres.delete_replaced().await.unwrap_or(true);
-        }
-        let Some(etcd) = log.etcd() else { continue };
-        let (revision, end, at) = *planned.get_or_insert((state.revision, state.end(), Instant::now()));
-        let period = match member.space().is_short() {
-            true => URGENT_COMPACT_PERIOD,
-            false => COMPACT_PERIOD,
-        };
-        if settings.compact && (state.end() > end + settings.keep_bytes || at.elapsed() > period) {
-            planned = None;
-            // A missing right is reported as ETCD_NOT_COMPACTED.
-            let is_known = |error: &Error| {
-                ["has been compacted", "permission denied"]
-                    .iter()
-                    .any(|text| error.to_string().contains(text))
-            };
-            let failure = etcd.compact(revision).await.err();
-            if let Some(error) = failure.filter(|error| !is_known(error)) {
-                tracing::warn!("etcd's history was not compacted: {error}");
-            }
-        }
+        log.store
+            .tidy(&mut upkeep, settings, member.space(), state.revision, state.end())
+            .await;
     }
 }
 
 /// Deletes some batches from `start` on that begin below `needless`, and returns the new start.
 async fn trim(leadership: &Arc<Tenure>, start: u64, needless: u64) -> Option<u64> {
     let (member, log, owner) = (&leadership.member, &leadership.member.log, &leadership.owner);
-    if log.etcd().is_some() {
+    if !log.store.keeps_history() {
         let offsets = start..needless.min(start + MAX_TRIM_BYTES);
         let trim = || log.unless_full(log.trim(owner, offsets.clone(), [None; 2], None));
         return Some(leadership.insist(trim).await?.start);
@@ -167,7 +141,7 @@ async fn trim(leadership: &Arc<Tenure>, start: u64, needless: u64) -> Option<u64
 }
 
 /// H7: the offset below which the store need not keep batches.
-fn needless_below(view: &View, settings: &Settings) -> u64 {
+fn needless_below(view: &View, settings: &Settings, keeps_history: bool) -> u64 {
     let live = view.members.values().filter(|seen| seen.is_live());
     let mut durable: Vec<u64> = live.map(|seen| view.durable(seen)).collect();
     durable.sort_unstable();
@@ -175,7 +149,7 @@ fn needless_below(view: &View, settings: &Settings) -> u64 {
     let has_copies = durable.iter().nth_back(last_needed).copied().unwrap_or(0);
     let back = |times: u64| view.state.end().saturating_sub(times * settings.keep_bytes);
     let slowest = durable.first().copied().unwrap_or(0);
-    if settings.is_postgres() {
+    if keeps_history {
         // It keeps the values, so it needs no copies on disks. It has no quota either, and a member that loads the log
         // must begin again whenever the start moves.
         return back(1).min(slowest);

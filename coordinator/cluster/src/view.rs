@@ -143,10 +143,9 @@ impl View {
         )
     }
 
-    /// Whether pulses may replace writes: the log does not grow, and every listed member reads them.
+    /// Whether pulses may replace writes, because the log does not grow.
     pub(crate) fn is_idle(&self) -> bool {
         self.end_since.is_some_and(|since| since.elapsed() > IDLE_AFTER)
-            && self.members.values().all(|seen| seen.presence.reads_pulses)
     }
 
     /// The owner, unless it has released the log, its lease has ended, or PostgreSQL has had an accident.

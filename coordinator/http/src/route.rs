@@ -140,7 +140,8 @@ fn read_query<Q: DeserializeOwned>(query: &str) -> Result<Q, Problem> {
 
 /// An empty body counts as `{}`.
 pub(crate) fn read_body<B: DeserializeOwned>(body: &[u8]) -> Result<B, Problem> {
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    let text = covenant_base::text_file::decode(body).map_err(|why| Problem::invalid("body", &why))?;
+    let body = text.as_bytes();
     let body = match body.trim_ascii_start() {
         [] => b"{}",
         [b'{', ..] => body,

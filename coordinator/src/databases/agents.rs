@@ -8,6 +8,7 @@ use std::ops::Bound;
 use covenant_losses::MAX_DATABASES;
 pub(crate) use covenant_proto::time::millis;
 pub(crate) use covenant_proto::v1::DatabaseBranchState as State;
+pub(crate) use covenant_proto::v1::Outage;
 use covenant_proto::v1::{AttendResponse, BranchCommand, BranchCommandResult, BranchResolution};
 pub(crate) use covenant_proto::v1::{Database, DatabaseBranch};
 use covenant_rules::{Name, UnixMillis};
@@ -174,9 +175,10 @@ impl Agents {
         self.entries.insert(name.clone(), entry);
     }
 
-    pub(crate) fn set_problem(&mut self, name: &Name, problem: String) {
+    pub(crate) fn note_failed_scan(&mut self, name: &Name, problem: String) {
         if let Some(entry) = self.entries.get_mut(name) {
             entry.report.summary.problem = problem;
+            entry.report.summary.set_outage(Outage::ScanFailed);
         }
     }
 

@@ -23,13 +23,13 @@ use covenant_rules::Name;
 
 use agents::Agents;
 pub(crate) use agents::{
-    Database, DatabaseBranch, MAX_REPORTED_BRANCHES, Report, State, Stream, is_prepared, millis, word,
+    Database, DatabaseBranch, MAX_REPORTED_BRANCHES, Outage, Report, State, Stream, is_prepared, millis, word,
 };
 pub(crate) use cold_start::ColdStart;
 pub(crate) use holds::Stamper;
 pub(crate) use lookups::Lookup;
 use lookups::Lookups;
-pub(crate) use resources::{ListedBranch, Resource, SCAN_FAILED, ScanResourceResponse, heuristic_of};
+pub(crate) use resources::{ListedBranch, Resource, ScanResourceResponse, heuristic_of};
 pub(crate) use roster::{Roster, not_whole};
 use wait_graph::Waits;
 

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use covenant_agent::Overdue;
-pub(crate) use covenant_proto::sentences::SCAN_FAILED;
 use covenant_proto::v1;
 pub(crate) use covenant_proto::v1::{ListedBranch, ScanResourceResponse};
 use covenant_rules::{Decision, Heuristic, Name};

@@ -100,11 +100,6 @@ impl Driver {
                     .track(outcome, None, Some(&self.machine));
             }
             Record::End(xid) => drop(self.transactions.visible.remove(xid)),
-            // An older version would tell a committed attempt to abort once its outcome had expired.
-            Record::Collecting(_) => self
-                .storage
-                .journal
-                .use_format(covenant_journal::FORMAT_WITH_PRESUMED_COMMIT),
             _ => {}
         }
         let events = self.feed.appended(lsn, record);

@@ -46,7 +46,6 @@ enum Appended {
 }
 
 pub(crate) struct Feed {
-    journal: Journal,
     pub(crate) undecided: Undecided,
     appended: VecDeque<(Lsn, Appended)>,
     /// The position of the last event that is appended.
@@ -64,7 +63,7 @@ pub(crate) struct Feed {
     durable_consumers: Consumers,
     pub(crate) subscribers: Subscribers,
     pub(crate) health: Health,
-    /// They are stored in CONSUMER records, which an older version reads without harm.
+    /// They are stored in CONSUMER records.
     pub(crate) losses: Losses,
     /// The newest site backup that was reported. It is stored in the same way.
     pub(crate) site_backup: Option<SiteBackupRecord>,
@@ -74,7 +73,6 @@ impl Feed {
     /// The feed as of the last checkpoint; the replay follows.
     pub(crate) fn new(journal: &Journal) -> Self {
         Self {
-            journal: journal.clone(),
             undecided: Undecided::default(),
             appended: VecDeque::new(),
             last_position: 0,
@@ -121,7 +119,7 @@ impl Feed {
 
     /// A corrupt COMMIT may have had events. They get one position, unless a later record shows how many (E6).
     pub(crate) fn replay_corrupt(&mut self, kind: Option<u8>) {
-        if self.journal.has_feed() && kind.is_none_or(|kind| kind == Kind::Commit as u8) {
+        if kind.is_none_or(|kind| kind == Kind::Commit as u8) {
             self.last_position = self.last_position.max(self.store.end() + 1);
         }
     }
@@ -145,7 +143,6 @@ impl Feed {
             .filter(|_| outcome.aborted.is_none())?;
         let first_position = self.last_position + 1;
         self.last_position += added.iter().map(|one| one.events.len() as u64).sum::<u64>();
-        self.journal.use_feed();
         let positions = CommitEvents {
             first_position,
             added,
@@ -158,7 +155,6 @@ impl Feed {
     }
 
     pub(crate) fn change(&mut self, lsn: Lsn, record: ConsumerRecord, records: &mut Records) {
-        self.journal.use_feed();
         push(records, &record);
         match record.change {
             Some(Change::Position(_)) => self.health.moved(&record.consumer, Instant::now()),
@@ -172,14 +168,12 @@ impl Feed {
     }
 
     pub(crate) fn change_loss(&mut self, lsn: Lsn, record: LossRecord, records: &mut Records) {
-        self.journal.use_feed();
         push(records, &record);
         self.losses.apply(record);
         self.changed_at = lsn;
     }
 
     pub(crate) fn note_site_backup(&mut self, record: SiteBackupRecord, records: &mut Records) {
-        self.journal.use_feed();
         push(records, &record);
         self.site_backup = Some(record);
     }

@@ -201,6 +201,9 @@ pub(super) fn not_owner(member: &Member) -> Status {
                 .to_owned()
         }
     };
+    let accept_at = member.accept_at().filter(|_| owner.is_none());
     let owner = owner.unwrap_or_default();
-    refusal::with_values(Code::Unavailable, "NOT_OWNER", why, &[("owner", &owner)])
+    let mut values = vec![("owner", &owner as _)];
+    values.extend(accept_at.as_ref().map(|at| ("accept_at", at as _)));
+    refusal::with_values(Code::Unavailable, "NOT_OWNER", why, &values)
 }

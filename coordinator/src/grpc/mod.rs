@@ -93,7 +93,7 @@ pub(crate) async fn serve(
     listener: TcpListener,
     arrivals: Option<Arrivals>,
     handle: Handle,
-    backups: covenant_backup::Server,
+    backups: crate::backup::Server,
     stopped: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
     let (reporter, health) = tonic_health::server::health_reporter();

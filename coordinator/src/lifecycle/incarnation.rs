@@ -97,7 +97,7 @@ pub(crate) struct Process<R> {
 struct Served<'a> {
     handle: Handle,
     inputs: Inputs,
-    backups: &'a covenant_backup::Source,
+    backups: &'a crate::backup::Source,
     listen: SocketAddr,
     metrics_listen: Option<SocketAddr>,
 }
@@ -122,7 +122,7 @@ impl<R: FnOnce(Ready)> Process<R> {
             metrics.map(|listener| covenant_monitor::serve_behind(self.gate.clone(), listener, monitor)),
         );
         let (stop, stopped) = oneshot::channel::<()>();
-        let backups = covenant_backup::Source::default();
+        let backups = crate::backup::Source::default();
         let mut transport = JoinSet::from_iter([grpc::serve(
             self.config.clone(),
             self.gate.clone(),

@@ -2,7 +2,6 @@
 //!
 //! Only the owner of the log runs the loop, and only after it has replayed the whole log.
 
-pub(crate) mod deprecated;
 pub(crate) mod incarnation;
 pub(crate) mod restore;
 pub(crate) mod server;

@@ -176,7 +176,7 @@ async fn join_cluster(
     gate: &Gate,
     crash: &Crash,
 ) -> Result<Option<Arc<Member>>, Error> {
-    if !config.etcd.is_on() {
+    if !config.cluster.is_on() {
         return Ok(None);
     }
     let about = About {
@@ -185,6 +185,10 @@ async fn join_cluster(
         credentials: gate.credentials().clone(),
     };
     let (config, options) = (config.clone(), recovery::options(config, crash));
-    let join = move || Member::new(&config.etcd, about, || Replica::open(&config.data_dir, &options));
+    let join = move || {
+        Member::new(&config.cluster, about, || {
+            Replica::open(&config.data_dir, &options)
+        })
+    };
     Ok(Some(tokio::task::spawn_blocking(join).await??))
 }

@@ -10,7 +10,7 @@ pub(crate) mod service_health;
 use std::collections::{BTreeMap, VecDeque};
 
 use covenant_journal::{FeedUpdate, Force, Head, HeadRef, Records};
-use covenant_proto::log::v1::{CoordinatorRecordKind as Kind, SagaStart};
+use covenant_proto::log::v1::CoordinatorRecordKind as Kind;
 use covenant_proto::v1::{ServiceHello, StoredDefinition};
 use covenant_rules::Lsn;
 use covenant_saga::{Effect, Event, Machine, Refusal, Replay, SagaRecord, SagaState, has_ended};
@@ -224,17 +224,6 @@ impl Sagas {
             push(records, record, false);
         }
         self.ended.checkpoint()
-    }
-}
-
-/// The oldest format of a directory that may hold this record. A saga's first record has its definition.
-pub(crate) fn format_of(record: &SagaRecord) -> u32 {
-    let definition = SagaStart::decode(record.start.clone())
-        .ok()
-        .and_then(|start| start.definition);
-    match definition.is_some_and(|definition| covenant_saga::uses_templates(&definition)) {
-        true => covenant_journal::FORMAT_WITH_HTTP_STEPS,
-        false => covenant_journal::FORMAT_WITH_SAGAS,
     }
 }
 

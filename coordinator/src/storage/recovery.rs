@@ -85,7 +85,7 @@ pub(crate) fn open(config: &Config, crash: &Crash, leadership: Option<Arc<Tenure
         return Ok(Journal::open(&config.data_dir, options)?);
     };
     // A force may wait for the store until the lease ends.
-    options.force_timeout += Duration::from_millis(config.etcd.lease_ms);
+    options.force_timeout += Duration::from_millis(config.cluster.lease_ms);
     let (end_process, held) = (options.on_fatal, Arc::clone(&leadership));
     // Losing the log ends this incarnation but not the process. The next owner settles the unknown result of the force.
     options.on_fatal = Arc::new(move |cause| {

@@ -30,7 +30,7 @@ impl Member {
             data_dir,
             ..Config::default()
         };
-        (config.etcd.url, config.etcd.create) = (etcd.url(), true);
+        (config.cluster.url, config.cluster.create) = (etcd.url(), true);
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let channel = Channel::from_shared(format!("http://{}", listener.local_addr()?))?.connect_lazy();
         let ((local, arrivals), (stop, stopped)) = (mpsc::channel(1), oneshot::channel());

@@ -1,6 +1,7 @@
 //! Serves actions on PostgreSQL, several at a time.
 
-use covenant_postgres::{ANSWER_TIMEOUT_MS, Check, Connection, Connector, Purpose};
+use covenant_postgres::{ANSWER_TIMEOUT_MS, Check, Connection, Purpose};
+use covenant_postgres_login::Connector;
 use covenant_proto::v1::{ActionAnswer, ActionOutcome};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::sync::Mutex;
@@ -33,7 +34,7 @@ pub trait Handler: Send + Sync + 'static {
 /// Only permanent errors, such as a bad name, address or password.
 pub async fn serve(name: &str, coordinator: &str, url: &str, handler: impl Handler) -> Result<(), Error> {
     let service = Service {
-        connector: Connector::new(url)?,
+        connector: Connector::new(url).map_err(covenant_postgres::Error::from)?,
         check: Check::new(Purpose::Actions),
         idle: Mutex::default(),
         joined_as: Mutex::default(),
@@ -139,7 +140,7 @@ impl<H> Service<H> {
     ) -> impl Future<Output = Result<T, Error>> {
         // Boxed, because the future of a handler is large, and each layer around it would hold another copy.
         let work = Box::pin(work).map(Ok::<_, covenant_postgres::Error>);
-        self.connector.watch(limit_ms, work).err_into()
+        covenant_postgres::watch(&self.connector, limit_ms, work).err_into()
     }
 }
 

@@ -6,7 +6,7 @@ use std::any::Any;
 use std::panic::AssertUnwindSafe;
 
 use covenant_agent::progress::Stop;
-use covenant_proto::sentences::{TABLES_MISSING, TABLES_REPLACED};
+use covenant_proto::v1::Outage;
 use futures_util::FutureExt;
 
 use crate::Problem;
@@ -30,12 +30,15 @@ pub enum Error {
     /// The agent's tables hold something that this version cannot read.
     #[error("{0}")]
     Stored(String),
+    /// The database was restored, or is another one than before.
+    #[error("{0}")]
+    OtherCopy(&'static str),
     /// The coordinator cannot be reached, or ended the session.
     #[error("the coordinator is not available: {0}")]
     Coordinator(String),
     /// The coordinator does not admit this agent or its database.
     #[error("the coordinator refuses the agent: {0}")]
-    Refused(String),
+    Refused(String, Outage),
     /// Another agent or participant has the name.
     #[error("another agent or participant with this name is connected; this agent takes over when it stops")]
     Replaced,
@@ -56,7 +59,26 @@ impl Error {
 
     /// Whether a further connection has shown that the session's database is no longer the one at its address.
     pub(crate) fn is_another_database(&self) -> bool {
-        matches!(self, Self::Moved | Self::Replaced | Self::Stored(_))
+        matches!(
+            self,
+            Self::Moved | Self::Replaced | Self::Stored(_) | Self::OtherCopy(_)
+        )
+    }
+
+    pub(crate) fn of_refusal(refusal: &covenant_client::Refusal) -> Self {
+        let outage = match &*refusal.reason {
+            "STATE_ROLLED_BACK" | "LINEAGE_CHANGED" | "OTHER_SITE" => Outage::OtherCopy,
+            _ => Outage::Server,
+        };
+        Self::Refused(refusal.to_string(), outage)
+    }
+
+    pub(crate) fn outage(&self) -> Outage {
+        match self {
+            Self::OtherCopy(_) => Outage::OtherCopy,
+            Self::Refused(_, outage) => *outage,
+            _ => Outage::Server,
+        }
     }
 
     /// Fails if any of these problems is refused.
@@ -79,13 +101,13 @@ impl From<Stop> for Error {
     fn from(stop: Stop) -> Self {
         match stop {
             Stop::Replaced => Self::Replaced,
-            Stop::TablesMissing => Self::Stored(format!(
-                "{TABLES_MISSING}, although it had them when it last joined; correct the URL or \
-                 restore the database. To begin again without its commits, run `covenant participant retire NAME`"
-            )),
-            Stop::Restored => Self::Stored(format!(
-                "{TABLES_REPLACED} with other or older ones while it was running"
-            )),
+            Stop::TablesMissing => Self::OtherCopy(
+                "the database lacks the agent's tables, although it had them when it last joined; correct the URL or \
+                 restore the database. To begin again without its commits, run `covenant participant retire NAME`",
+            ),
+            Stop::Restored => Self::OtherCopy(
+                "the agent's tables were replaced with other or older ones while it was running",
+            ),
             Stop::Restarted => Self::Coordinator("it has started again meanwhile".into()),
             Stop::Retired => Self::Coordinator("the agent's name was retired meanwhile".into()),
         }
@@ -107,6 +129,12 @@ impl From<covenant_postgres::Error> for Error {
             Database(cause) if !error.is_away() && is_only_an_error(cause) => Self::Statement(text),
             _ => Self::Unavailable(text),
         }
+    }
+}
+
+impl From<covenant_postgres_login::Error> for Error {
+    fn from(error: covenant_postgres_login::Error) -> Self {
+        covenant_postgres::Error::from(error).into()
     }
 }
 

@@ -423,6 +423,63 @@ func (Presumption) EnumDescriptor() ([]byte, []int) {
 	return file_covenant_v1_types_proto_rawDescGZIP(), []int{5}
 }
 
+// Why a database cannot be used.
+type Outage int32
+
+const (
+	// There is no outage, or its reporter has version 0.1.6.
+	Outage_OUTAGE_UNSPECIFIED Outage = 0
+	// Its server, its login or its agent does not work.
+	Outage_OUTAGE_SERVER Outage = 1
+	// Its server is sound, but the database was restored or is another copy.
+	Outage_OUTAGE_OTHER_COPY Outage = 2
+	// It is an XA resource, whose scans fail.
+	Outage_OUTAGE_SCAN_FAILED Outage = 3
+)
+
+// Enum value maps for Outage.
+var (
+	Outage_name = map[int32]string{
+		0: "OUTAGE_UNSPECIFIED",
+		1: "OUTAGE_SERVER",
+		2: "OUTAGE_OTHER_COPY",
+		3: "OUTAGE_SCAN_FAILED",
+	}
+	Outage_value = map[string]int32{
+		"OUTAGE_UNSPECIFIED": 0,
+		"OUTAGE_SERVER":      1,
+		"OUTAGE_OTHER_COPY":  2,
+		"OUTAGE_SCAN_FAILED": 3,
+	}
+)
+
+func (x Outage) Enum() *Outage {
+	p := new(Outage)
+	*p = x
+	return p
+}
+
+func (x Outage) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Outage) Descriptor() protoreflect.EnumDescriptor {
+	return file_covenant_v1_types_proto_enumTypes[6].Descriptor()
+}
+
+func (Outage) Type() protoreflect.EnumType {
+	return &file_covenant_v1_types_proto_enumTypes[6]
+}
+
+func (x Outage) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Outage.Descriptor instead.
+func (Outage) EnumDescriptor() ([]byte, []int) {
+	return file_covenant_v1_types_proto_rawDescGZIP(), []int{6}
+}
+
 // The identity of a log: a random UUID, created with its data directory. Two logs never share one.
 type Lineage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1197,7 +1254,9 @@ type AuditEntry struct {
 	// SHA-256 over the previous entry's hash (32 zero bytes for the first entry), followed by the encoded field `order`.
 	Hash []byte `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"`
 	// The command; always set.
-	Order         *AuditedOrder `protobuf:"bytes,3,opt,name=order,proto3" json:"order,omitempty"`
+	Order *AuditedOrder `protobuf:"bytes,3,opt,name=order,proto3" json:"order,omitempty"`
+	// What the command concerns, besides a transaction. The hash does not cover it. It is absent from version 0.1.6.
+	Subject       *AuditSubject `protobuf:"bytes,4,opt,name=subject,proto3" json:"subject,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1253,6 +1312,68 @@ func (x *AuditEntry) GetOrder() *AuditedOrder {
 	return nil
 }
 
+func (x *AuditEntry) GetSubject() *AuditSubject {
+	if x != nil {
+		return x.Subject
+	}
+	return nil
+}
+
+// The saga or the consumer that an admin command concerns.
+type AuditSubject struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The saga; empty: none.
+	SagaId string `protobuf:"bytes,1,opt,name=saga_id,json=sagaId,proto3" json:"saga_id,omitempty"`
+	// The consumer that the command has reset or deleted; empty: none.
+	Consumer      string `protobuf:"bytes,2,opt,name=consumer,proto3" json:"consumer,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuditSubject) Reset() {
+	*x = AuditSubject{}
+	mi := &file_covenant_v1_types_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuditSubject) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuditSubject) ProtoMessage() {}
+
+func (x *AuditSubject) ProtoReflect() protoreflect.Message {
+	mi := &file_covenant_v1_types_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuditSubject.ProtoReflect.Descriptor instead.
+func (*AuditSubject) Descriptor() ([]byte, []int) {
+	return file_covenant_v1_types_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *AuditSubject) GetSagaId() string {
+	if x != nil {
+		return x.SagaId
+	}
+	return ""
+}
+
+func (x *AuditSubject) GetConsumer() string {
+	if x != nil {
+		return x.Consumer
+	}
+	return ""
+}
+
 // An admin command, as the audit log stores it. It contains no operation payloads.
 type AuditedOrder struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1284,7 +1405,7 @@ type AuditedOrder struct {
 
 func (x *AuditedOrder) Reset() {
 	*x = AuditedOrder{}
-	mi := &file_covenant_v1_types_proto_msgTypes[11]
+	mi := &file_covenant_v1_types_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1296,7 +1417,7 @@ func (x *AuditedOrder) String() string {
 func (*AuditedOrder) ProtoMessage() {}
 
 func (x *AuditedOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_covenant_v1_types_proto_msgTypes[11]
+	mi := &file_covenant_v1_types_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1309,7 +1430,7 @@ func (x *AuditedOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditedOrder.ProtoReflect.Descriptor instead.
 func (*AuditedOrder) Descriptor() ([]byte, []int) {
-	return file_covenant_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_covenant_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AuditedOrder) GetTimeUnixMs() uint64 {
@@ -1405,7 +1526,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_covenant_v1_types_proto_msgTypes[12]
+	mi := &file_covenant_v1_types_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1417,7 +1538,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_covenant_v1_types_proto_msgTypes[12]
+	mi := &file_covenant_v1_types_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1430,7 +1551,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_covenant_v1_types_proto_rawDescGZIP(), []int{12}
+	return file_covenant_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Event) GetType() string {
@@ -1531,12 +1652,16 @@ const file_covenant_v1_types_proto_rawDesc = "" +
 	"LogFigures\x12\x16\n" +
 	"\x06forces\x18\x01 \x01(\x04R\x06forces\x12\x18\n" +
 	"\arecords\x18\x02 \x01(\x04R\arecords\x12\x14\n" +
-	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\"i\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\"\x9e\x01\n" +
 	"\n" +
 	"AuditEntry\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12/\n" +
-	"\x05order\x18\x03 \x01(\v2\x19.covenant.v1.AuditedOrderR\x05order\"\xaa\x02\n" +
+	"\x05order\x18\x03 \x01(\v2\x19.covenant.v1.AuditedOrderR\x05order\x123\n" +
+	"\asubject\x18\x04 \x01(\v2\x19.covenant.v1.AuditSubjectR\asubject\"C\n" +
+	"\fAuditSubject\x12\x17\n" +
+	"\asaga_id\x18\x01 \x01(\tR\x06sagaId\x12\x1a\n" +
+	"\bconsumer\x18\x02 \x01(\tR\bconsumer\"\xaa\x02\n" +
 	"\fAuditedOrder\x12 \n" +
 	"\ftime_unix_ms\x18\x01 \x01(\x04R\n" +
 	"timeUnixMs\x12\x14\n" +
@@ -1605,7 +1730,12 @@ const file_covenant_v1_types_proto_rawDesc = "" +
 	"\vPresumption\x12\x1b\n" +
 	"\x17PRESUMPTION_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11PRESUMPTION_ABORT\x10\x01\x12\x16\n" +
-	"\x12PRESUMPTION_COMMIT\x10\x02BM\n" +
+	"\x12PRESUMPTION_COMMIT\x10\x02*b\n" +
+	"\x06Outage\x12\x16\n" +
+	"\x12OUTAGE_UNSPECIFIED\x10\x00\x12\x11\n" +
+	"\rOUTAGE_SERVER\x10\x01\x12\x15\n" +
+	"\x11OUTAGE_OTHER_COPY\x10\x02\x12\x16\n" +
+	"\x12OUTAGE_SCAN_FAILED\x10\x03BM\n" +
 	"\vcovenant.v1B\x05TypesZ7covenant.example/covenant.git/participant/go/covenantv1b\x06proto3"
 
 var (
@@ -1620,8 +1750,8 @@ func file_covenant_v1_types_proto_rawDescGZIP() []byte {
 	return file_covenant_v1_types_proto_rawDescData
 }
 
-var file_covenant_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_covenant_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_covenant_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_covenant_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_covenant_v1_types_proto_goTypes = []any{
 	(Decision)(0),                 // 0: covenant.v1.Decision
 	(Outcome)(0),                  // 1: covenant.v1.Outcome
@@ -1629,44 +1759,47 @@ var file_covenant_v1_types_proto_goTypes = []any{
 	(TransactionState)(0),         // 3: covenant.v1.TransactionState
 	(BranchState)(0),              // 4: covenant.v1.BranchState
 	(Presumption)(0),              // 5: covenant.v1.Presumption
-	(*Lineage)(nil),               // 6: covenant.v1.Lineage
-	(*Incarnation)(nil),           // 7: covenant.v1.Incarnation
-	(*Xid)(nil),                   // 8: covenant.v1.Xid
-	(*Floor)(nil),                 // 9: covenant.v1.Floor
-	(*TraceContext)(nil),          // 10: covenant.v1.TraceContext
-	(*NoReason)(nil),              // 11: covenant.v1.NoReason
-	(*AbortReason)(nil),           // 12: covenant.v1.AbortReason
-	(*BranchStatus)(nil),          // 13: covenant.v1.BranchStatus
-	(*Transaction)(nil),           // 14: covenant.v1.Transaction
-	(*LogFigures)(nil),            // 15: covenant.v1.LogFigures
-	(*AuditEntry)(nil),            // 16: covenant.v1.AuditEntry
-	(*AuditedOrder)(nil),          // 17: covenant.v1.AuditedOrder
-	(*Event)(nil),                 // 18: covenant.v1.Event
-	nil,                           // 19: covenant.v1.Event.AttributesEntry
-	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
+	(Outage)(0),                   // 6: covenant.v1.Outage
+	(*Lineage)(nil),               // 7: covenant.v1.Lineage
+	(*Incarnation)(nil),           // 8: covenant.v1.Incarnation
+	(*Xid)(nil),                   // 9: covenant.v1.Xid
+	(*Floor)(nil),                 // 10: covenant.v1.Floor
+	(*TraceContext)(nil),          // 11: covenant.v1.TraceContext
+	(*NoReason)(nil),              // 12: covenant.v1.NoReason
+	(*AbortReason)(nil),           // 13: covenant.v1.AbortReason
+	(*BranchStatus)(nil),          // 14: covenant.v1.BranchStatus
+	(*Transaction)(nil),           // 15: covenant.v1.Transaction
+	(*LogFigures)(nil),            // 16: covenant.v1.LogFigures
+	(*AuditEntry)(nil),            // 17: covenant.v1.AuditEntry
+	(*AuditSubject)(nil),          // 18: covenant.v1.AuditSubject
+	(*AuditedOrder)(nil),          // 19: covenant.v1.AuditedOrder
+	(*Event)(nil),                 // 20: covenant.v1.Event
+	nil,                           // 21: covenant.v1.Event.AttributesEntry
+	(*timestamppb.Timestamp)(nil), // 22: google.protobuf.Timestamp
 }
 var file_covenant_v1_types_proto_depIdxs = []int32{
 	4,  // 0: covenant.v1.BranchStatus.state:type_name -> covenant.v1.BranchState
-	11, // 1: covenant.v1.BranchStatus.reason:type_name -> covenant.v1.NoReason
+	12, // 1: covenant.v1.BranchStatus.reason:type_name -> covenant.v1.NoReason
 	2,  // 2: covenant.v1.BranchStatus.heuristic:type_name -> covenant.v1.Heuristic
-	6,  // 3: covenant.v1.BranchStatus.lineage:type_name -> covenant.v1.Lineage
-	8,  // 4: covenant.v1.Transaction.xid:type_name -> covenant.v1.Xid
+	7,  // 3: covenant.v1.BranchStatus.lineage:type_name -> covenant.v1.Lineage
+	9,  // 4: covenant.v1.Transaction.xid:type_name -> covenant.v1.Xid
 	1,  // 5: covenant.v1.Transaction.outcome:type_name -> covenant.v1.Outcome
-	12, // 6: covenant.v1.Transaction.reason:type_name -> covenant.v1.AbortReason
+	13, // 6: covenant.v1.Transaction.reason:type_name -> covenant.v1.AbortReason
 	2,  // 7: covenant.v1.Transaction.heuristic:type_name -> covenant.v1.Heuristic
 	3,  // 8: covenant.v1.Transaction.state:type_name -> covenant.v1.TransactionState
-	13, // 9: covenant.v1.Transaction.branches:type_name -> covenant.v1.BranchStatus
-	20, // 10: covenant.v1.Transaction.created:type_name -> google.protobuf.Timestamp
-	20, // 11: covenant.v1.Transaction.decided:type_name -> google.protobuf.Timestamp
-	20, // 12: covenant.v1.Transaction.retained_since:type_name -> google.protobuf.Timestamp
+	14, // 9: covenant.v1.Transaction.branches:type_name -> covenant.v1.BranchStatus
+	22, // 10: covenant.v1.Transaction.created:type_name -> google.protobuf.Timestamp
+	22, // 11: covenant.v1.Transaction.decided:type_name -> google.protobuf.Timestamp
+	22, // 12: covenant.v1.Transaction.retained_since:type_name -> google.protobuf.Timestamp
 	5,  // 13: covenant.v1.Transaction.presumption:type_name -> covenant.v1.Presumption
-	17, // 14: covenant.v1.AuditEntry.order:type_name -> covenant.v1.AuditedOrder
-	19, // 15: covenant.v1.Event.attributes:type_name -> covenant.v1.Event.AttributesEntry
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	19, // 14: covenant.v1.AuditEntry.order:type_name -> covenant.v1.AuditedOrder
+	18, // 15: covenant.v1.AuditEntry.subject:type_name -> covenant.v1.AuditSubject
+	21, // 16: covenant.v1.Event.attributes:type_name -> covenant.v1.Event.AttributesEntry
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_covenant_v1_types_proto_init() }
@@ -1680,8 +1813,8 @@ func file_covenant_v1_types_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_covenant_v1_types_proto_rawDesc), len(file_covenant_v1_types_proto_rawDesc)),
-			NumEnums:      6,
-			NumMessages:   14,
+			NumEnums:      7,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -48,8 +48,6 @@ mod wire;
 pub use account::{
     Account, AccountName, Currency, MAX_ACCOUNT_NAME_BYTES, NameError, OpenSpec, OpenSpecError,
 };
-/// The former name of [`Backend`].
-pub use backend::Backend as Served;
 pub use backend::{Backend, EntryPage, Figures};
 pub use books::{Books, CloseRefusal, MAX_ACCOUNTS, OpenRefusal, Posted};
 pub use branch::PreparedBranch;

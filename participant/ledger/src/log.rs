@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use covenant_journal::limits::MAX_BACKLOG_BYTES;
-use covenant_journal::{ArchiveReader, FORMAT_WITH_SAGAS, Journal, Records, Room};
+use covenant_journal::{ArchiveReader, Journal, Records, Room};
 use covenant_rules::Lsn;
 
 use crate::crash::Armed;
@@ -122,10 +122,6 @@ impl Log for JournalLog {
     }
 
     fn append(&mut self, record: &Record) -> Lsn {
-        // Older releases cannot read claims. Any other record that they cannot read follows such a PREPARED.
-        if matches!(record, Record::Prepared(prepared) if !prepared.claims.is_empty()) {
-            self.journal.use_format(FORMAT_WITH_SAGAS);
-        }
         record.push(&mut self.waiting);
         if let Record::Heuristic(by_hand) = record {
             self.waiting.keep(by_hand.audited());

@@ -277,23 +277,6 @@ impl SimulatedLedger {
         self.live.vote(branch, at)
     }
 
-    /// Like [`Self::vote`], but refuses reservations and asserted versions, and returns a NO as a [`Refusal`].
-    #[deprecated(note = "use `vote`")]
-    pub fn prepare(&mut self, branch: Branch, at: UnixMillis) -> Result<Prepare, Error> {
-        if !self.live.is_repeat(&branch)? {
-            let early = self.live.early_refusal(&branch)?;
-            if let Some(refusal) = early.or_else(|| self.live.check_plain(&branch.operation).err()) {
-                return Ok(Prepare::No(refusal));
-            }
-        }
-        Ok(match self.vote(&branch, at)? {
-            (Vote::Yes, lsn) => Prepare::Yes(lsn),
-            (Vote::ReadOnly, lsn) => Prepare::ReadOnly(lsn),
-            // Only a version that was asserted through `vote` can cause this, and `Refusal` has no variant for it.
-            (Vote::No(reason), _) => Prepare::No(Refusal::Undecodable(reason.detail.to_string())),
-        })
-    }
-
     /// Commits a branch (P12).
     pub fn commit(&mut self, xid: Xid, at: UnixMillis) -> Result<Lsn, Error> {
         self.live.commit(xid, at)

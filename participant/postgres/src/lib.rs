@@ -92,7 +92,7 @@ mod waiting;
 mod work;
 
 pub use check::{CHECK_EVERY_MS, Check};
-pub use connect::Connector;
+pub use connect::watch;
 pub use endings::EARLIER_CALLS_MS;
 pub use error::{CONFLICT, Error, OPERATION_FAILED};
 pub use finding::Finding;

@@ -13,10 +13,11 @@ use deadpool_postgres::{PoolError, TimeoutType};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::connect::{Hosts, RETRY_PAUSE, bounded, check_writable, configure, value};
+use crate::connect::{Hosts, RETRY_PAUSE, bounded, check_writable, value};
 use crate::schema::COVENANT;
 use crate::sql::{batch, signed, within};
 use crate::{CONNECT_TIMEOUT_MS, Check, Connection, Error, SILENCE_MS};
+use covenant_postgres_login::configure;
 
 /// How long a start waits for the previous process's sessions, in milliseconds. Those of a lost host time out sooner.
 pub const START_LOCK_MS: u64 = SILENCE_MS + 5_000;
@@ -159,7 +160,7 @@ impl Pool {
             configure(&connection, self.check.purpose.keeps_isolation()).await?;
             value(&connection, &format!("SELECT pg_advisory_lock_shared({LOCK})")).await?;
             let newest = "SELECT counter, bits, pg_backend_pid() FROM covenant.incarnation ORDER BY counter DESC LIMIT 1";
-            Ok(connection.query_opt(newest, &[]).await?)
+            Ok::<_, Error>(connection.query_opt(newest, &[]).await?)
         });
         let (own, bits) = (signed(self.start.counter), self.start.bits.cast_signed());
         match row.await?.map(|row| ((row.get(0), row.get(1)), row.get(2))) {

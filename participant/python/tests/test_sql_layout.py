@@ -19,7 +19,7 @@ FRAMEWORKS = {"sqlalchemy", "django", "fastapi", "starlette", "asgiref", "httpx"
 def imports(file: Path) -> set[str]:
     """All that it imports at run time, also inside functions."""
     package, found = ".".join(file.parent.relative_to(PACKAGE.parent).parts), set[str]()
-    for node in ast.walk(ast.parse(re.sub(r"if TYPE_CHECKING:\n( .*\n)+", "", file.read_text()))):
+    for node in ast.walk(ast.parse(re.sub(r"(?m)^if TYPE_CHECKING:\n( .*\n)+", "if False: pass\n", file.read_text()))):
         if isinstance(node, ast.Import):
             found |= {one.name for one in node.names}
         elif isinstance(node, ast.ImportFrom):
@@ -57,7 +57,7 @@ def test_a_part_of_the_core_imports_only_lower_ones() -> None:
         ("client", "base"),
         ("sql", "base client"),
         ("outbox", "base"),
-        ("action", "base"),
+        ("action", "base outbox"),
         ("participant", "base"),
     ],
 )

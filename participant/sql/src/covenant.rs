@@ -8,11 +8,11 @@ use covenant_agent::xa::Tag;
 use covenant_client::Client;
 use covenant_rules::Name;
 
-use crate::directory::Directory;
+use crate::protocol::directory::Directory;
+use crate::protocol::wire::wall_clock;
 use crate::session::Pool;
 use crate::settings::{Database, Settings};
 use crate::transaction::Ender;
-use crate::wire::wall_clock;
 use crate::{DEFAULT_COMMIT_TIMEOUT, DEFAULT_RUNS, Error, Joined, MAX_TIMEOUT, Transaction};
 
 /// An application's databases and their coordinator. Cheap to clone; make one for the whole process.

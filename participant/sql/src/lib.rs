@@ -37,18 +37,16 @@
     allow(unused, reason = "each kind of database uses only a part of the shared code")
 )]
 
-mod client;
 mod covenant;
-mod directory;
 mod error;
-mod headers;
+mod http;
 #[cfg(feature = "mysql")]
 mod mysql;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod protocol;
 mod reach;
 mod run;
-mod server;
 mod session;
 mod settings;
 #[cfg_attr(
@@ -58,27 +56,24 @@ mod settings;
 mod testing;
 mod text;
 mod transaction;
-mod tree;
-mod wire;
-mod work;
 
-pub use client::{CallBody, Caller, ClientLayer};
 pub use covenant::{Builder, Covenant};
 pub use covenant_client::{Client, Event, TraceContext};
 pub use error::{Effect, Error};
-pub use headers::{CONTEXT_HEADER, RECEIPT_HEADER};
+pub use http::client::{CallBody, Caller, ClientLayer};
+pub use http::server::{ServerLayer, ServerService};
 #[cfg(feature = "mysql")]
 pub use mysql::MySql;
 #[cfg(feature = "postgres")]
 pub use postgres::{Postgres, Sql};
+pub use protocol::headers::{CONTEXT_HEADER, RECEIPT_HEADER};
+pub use protocol::tree::MAX_NAME_BYTES;
+pub use protocol::wire::MAX_RECEIPT_CHARS;
 pub use reach::outside;
 pub use run::{MAX_DEADLOCK_REPEATS, MAX_KEY_BYTES};
-pub use server::{ServerLayer, ServerService};
 pub use settings::{
     DEFAULT_COMMIT_TIMEOUT, DEFAULT_LOCK_TIMEOUT, DEFAULT_RUNS, DEFAULT_TIMEOUT, MAX_TIMEOUT,
 };
 #[cfg(feature = "testing")]
 pub use testing::TestMode;
 pub use transaction::{Call, Committed, Joined, MAX_DEPTH, Nested, Transaction};
-pub use tree::MAX_NAME_BYTES;
-pub use wire::MAX_RECEIPT_CHARS;

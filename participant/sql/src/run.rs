@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use covenant_rules::Backoff;
 
+use crate::protocol::wire::wall_clock;
 use crate::reach::{inside, refuse_inside};
 use crate::transaction::Ender;
-use crate::wire::wall_clock;
 use crate::{Committed, Covenant, Error, Transaction};
 
 /// The longest key, in bytes.

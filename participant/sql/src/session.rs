@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::Error;
-use crate::directory::Asker;
+use crate::protocol::directory::Asker;
 use crate::text::Text;
 
 /// The longest wait for a rollback. After it, the database's own timeouts and the agent's sweep do the rest.

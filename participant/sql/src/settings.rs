@@ -7,7 +7,7 @@ use covenant_agent::xa::{MAX_DURATION_MS, Tag};
 use covenant_rules::Lineage;
 
 use crate::Error;
-use crate::directory::{Answer, Directory};
+use crate::protocol::directory::{Answer, Directory};
 use crate::session::Pool;
 use crate::testing::TestMode;
 

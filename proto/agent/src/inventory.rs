@@ -66,17 +66,12 @@ pub trait Sources<E> {
     fn proofs(&mut self, log: Lineage, branches: &[BranchId]) -> impl Pending<(Vec<bool>, Marks), E>;
     /// Says whether the database has any proof of this log.
     fn has_any_proof(&mut self, log: Lineage) -> impl Pending<bool, E>;
-    /// Asks the coordinator for a log's commits at or above a mark. `None` if it is too old to list them.
-    fn commits(
-        &mut self,
-        log: Lineage,
-        mark: Option<Floor>,
-        after: Option<Xid>,
-    ) -> impl Pending<Option<Page>, E>;
+    /// Asks the coordinator for a log's commits at or above a mark.
+    fn commits(&mut self, log: Lineage, mark: Option<Floor>, after: Option<Xid>) -> impl Pending<Page, E>;
     /// Asks the coordinator for the branches of a commit. `None` if its outcome has expired.
     fn committed_branches(&mut self, xid: Xid) -> impl Pending<Option<Vec<BranchId>>, E>;
-    /// Has the coordinator store the losses, and say whether the database is an old copy. `None` if it is too old for that.
-    fn report(&mut self, report: Report) -> impl Pending<Option<bool>, E>;
+    /// Has the coordinator store the losses, and say whether the database is an old copy.
+    fn report(&mut self, report: Report) -> impl Pending<bool, E>;
 }
 
 /// What the comparison says about the database.
@@ -139,7 +134,8 @@ impl Inventory<'_> {
         let (mut missing, mut first_omitted) = (VecDeque::new(), None);
         for log in logs {
             let (mark, mut after) = (sources.low_water(log).await?, None);
-            while let Some(page) = sources.commits(log, mark, after).await? {
+            loop {
+                let page = sources.commits(log, mark, after).await?;
                 missing.extend(lacking(sources, log, &page.commits, proven).await?);
                 let omitted = missing.drain(..missing.len().saturating_sub(MAX_MISSING)).next();
                 (first_omitted, after) = (first_omitted.or(omitted), page.next);
@@ -156,11 +152,10 @@ impl Inventory<'_> {
             lacks_newest,
         };
         Ok(match sources.report(report).await? {
-            Some(true) => Found::OldCopy,
-            Some(false) if !lacks_newest => Found::Accounted,
-            None if lacks_newest => Found::OldCopy,
+            true => Found::OldCopy,
+            false if !lacks_newest => Found::Accounted,
             // The name is another database's, whose acknowledgements say nothing about this one.
-            Some(false) | None => Found::HasNewest,
+            false => Found::HasNewest,
         })
     }
 

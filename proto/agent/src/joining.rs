@@ -62,8 +62,8 @@ pub trait Steps<E>: Sources<E> {
     /// It returns that incarnation in either case, so the caller must read the row again.
     fn raise(&mut self, last: Option<Row>, counter: u64) -> impl Pending<Incarnation, E>;
     /// Reports what the database remembers of other logs. `is_first` says that it has no marks of this one. Gives the
-    /// incarnation of the coordinator that took the report, or `None` if it takes no evidence.
-    fn report_other_logs(&mut self, is_first: bool) -> impl Pending<Option<Incarnation>, E>;
+    /// incarnation of the coordinator that took the report.
+    fn report_other_logs(&mut self, is_first: bool) -> impl Pending<Incarnation, E>;
     /// Says Hello, and waits until the coordinator has welcomed the agent to this log. Gives the coordinator's
     /// incarnation.
     fn hello(&mut self, hello: Hello) -> impl Pending<Incarnation, E>;
@@ -169,7 +169,7 @@ impl Joining {
         self.was_turned_away = true;
         let start = steps.hello(hello).await?;
         self.was_turned_away = false;
-        if reported_to.is_some_and(|other| other != start) {
+        if reported_to != start {
             return Err(Stop::Restarted.into());
         }
         // The name was retired after the inventory, so the losses are not final yet. The session would erase their evidence.
@@ -183,7 +183,7 @@ impl Joining {
             low_water: row.marks.low_water,
             ..compared
         };
-        let mut progress = Progress::new(log.lineage, stored, reported_to.map(|_| (coverage, leftovers)));
+        let mut progress = Progress::new(log.lineage, stored, coverage, leftovers);
         progress.note_proven(proven);
         Ok(progress)
     }

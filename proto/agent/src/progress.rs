@@ -169,7 +169,7 @@ pub struct Write {
     /// The new position and low-water mark.
     pub stored: Stored,
     /// The new coverage. There is none with a coordinator that names no partners.
-    pub coverage: Option<Coverage>,
+    pub coverage: Coverage,
     /// Whether the expected proofs were found in tables that no dump was replacing, so that they need no further check.
     has_checked: bool,
 }
@@ -184,7 +184,7 @@ pub struct Plan {
     /// What it is to have afterwards.
     after: Stored,
     /// Where the [`Coverage`] to store begins, if there is one.
-    covered_from: Option<Floor>,
+    covered_from: Floor,
 }
 
 impl Plan {
@@ -211,7 +211,10 @@ impl Plan {
                 low_water: until,
                 ..self.after
             },
-            coverage: self.covered_from.map(|from| Coverage { from, until }),
+            coverage: Coverage {
+                from: self.covered_from,
+                until,
+            },
             has_checked,
         })
     }
@@ -222,8 +225,8 @@ impl Plan {
 pub struct Progress {
     log: Lineage,
     stored: Stored,
-    /// Where the [`Coverage`] begins. `None` with a coordinator that names no partners.
-    covered_from: Option<Floor>,
+    /// Where the [`Coverage`] begins.
+    covered_from: Floor,
     /// The proofs that were read since the last write, each with its attempt. The next [`Plan`] expects them.
     unchecked: BTreeMap<BranchId, Xid>,
     /// The proofs that earlier sessions have left, until their deadline passes and a sweep finds them.
@@ -233,15 +236,14 @@ pub struct Progress {
 }
 
 impl Progress {
-    pub(crate) fn new(log: Lineage, stored: Stored, found: Option<(Coverage, Vec<BranchId>)>) -> Self {
-        let (coverage, leftovers) = found.unzip();
+    pub(crate) fn new(log: Lineage, stored: Stored, coverage: Coverage, leftovers: Vec<BranchId>) -> Self {
         Self {
             log,
             stored,
-            covered_from: coverage.map(|one| one.since(stored.low_water).unwrap_or(stored.low_water)),
+            covered_from: coverage.since(stored.low_water).unwrap_or(stored.low_water),
             unchecked: BTreeMap::new(),
             partners: Partners::new(),
-            leftovers: leftovers.unwrap_or_default(),
+            leftovers,
         }
     }
 
@@ -249,12 +251,6 @@ impl Progress {
     #[must_use]
     pub fn stored(&self) -> Stored {
         self.stored
-    }
-
-    /// Whether the coordinator names partners. An older one only lists the unfinished commits.
-    #[must_use]
-    pub fn has_partners(&self) -> bool {
-        self.covered_from.is_some()
     }
 
     /// Notes proofs that were read. It must be called before their commits are acknowledged.
@@ -318,18 +314,6 @@ impl Progress {
 }
 
 impl Release {
-    /// What follows from an older coordinator's list of unfinished commits.
-    pub fn of_unfinished(asked: &[BranchId], is_unfinished: impl Fn(&str) -> bool) -> Self {
-        let fate = |one: &BranchId| match is_unfinished(one.transaction_id.as_str()) {
-            true => Fate::Keep,
-            false => Fate::Unknown,
-        };
-        Self {
-            fates: asked.iter().map(fate).collect(),
-            partners: Partners::new(),
-        }
-    }
-
     /// Splits the `asked` proofs into those to delete and those to ask about again. `proven_below` is a mark above all
     /// their attempts, if the agent has seen them committed. Without it, an unknown proof is in neither list, and a
     /// sweep shows it.

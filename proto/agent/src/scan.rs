@@ -3,8 +3,6 @@
 //! A resource, such as a broker, has no agent. The running copies of the application, its *replicas*, list its prepared
 //! branches and carry out the coordinator's instructions. [`Verdict`] is the same as for an agent's sweep.
 
-mod deprecated;
-
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -20,9 +18,6 @@ use crate::xa::is_of_root;
 /// For this long, the replica that began a transaction is left to finish its own branches. A service that it has called
 /// never learns the decision, so that one's branches do not wait.
 const OWNERS_TIME_MS: Millis = 1_000;
-
-#[expect(deprecated, reason = "the released names stay public")]
-pub use deprecated::{instruction, questions};
 
 /// A branch that a resource lists, and the heuristic decision that it has reported for it.
 pub type Listed = (BranchId, Option<Heuristic>);

@@ -146,10 +146,27 @@ impl AuditLink {
     /// verification.
     #[must_use]
     pub fn to_wire(&self) -> v1::AuditEntry {
+        let order = v1::AuditedOrder::decode(&*self.order).unwrap_or_default();
         v1::AuditEntry {
             number: self.number,
             hash: self.hash.to_vec().into(),
-            order: Some(v1::AuditedOrder::decode(&*self.order).unwrap_or_default()),
+            subject: Some(subject(&order)),
+            order: Some(order),
         }
     }
+}
+
+/// A stored command has no field for its subject, and its hash allows none. No other code may look into its words.
+fn subject(order: &v1::AuditedOrder) -> v1::AuditSubject {
+    let mut subject = v1::AuditSubject::default();
+    if order.order.contains("Saga") {
+        subject.saga_id.clone_from(&order.transaction_id);
+    } else if let Some((consumer, _)) = order
+        .before
+        .split_once(": ")
+        .filter(|_| order.order.ends_with("Consumer"))
+    {
+        consumer.clone_into(&mut subject.consumer);
+    }
+    subject
 }

@@ -1,7 +1,7 @@
 //! Says what kind of entry a [`Loss`] is.
 //!
 //! A stored entry has no field for that. Releases have put the kind into its id, and the result of a comparison into its
-//! `detail`, and they read both again after a downgrade. So the texts in this file are a stored format, and must never
+//! `detail`. So the texts in this file are a stored format, and must never
 //! be reworded. No other code may look into them.
 
 use covenant_proto::v1::Loss;

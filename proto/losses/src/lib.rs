@@ -19,7 +19,6 @@
 
 mod claims;
 mod commits;
-mod deprecated;
 mod inventory;
 mod kind;
 mod list;
@@ -37,8 +36,6 @@ pub use claims::{Claims, LostKey};
 pub use commits::{Missing, known_since, listed_operation, log_created, next_attempts};
 pub use covenant_proto::log::v1::LossRecord;
 pub use covenant_proto::v1::Loss;
-#[expect(deprecated, reason = "the released names stay public")]
-pub use deprecated::{Remembered, attempts_to_compare};
 pub use inventory::{Inventory, Report};
 pub use kind::Kind;
 pub use list::{Losses, of_view};

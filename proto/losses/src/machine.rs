@@ -130,9 +130,6 @@ pub(crate) struct Database {
     pub(crate) sweeps: u64,
     /// The low-water mark that its agent last reported as stored.
     pub(crate) low_water: Floor,
-    /// Whether its agent reports its stored mark each time it wants to delete proofs, so that `low_water` follows it.
-    /// Nobody must wait for the marks of an agent that does not.
-    pub(crate) tells_marks: bool,
     /// The last identity that reported under this name while another held it, if it lacked no commit. A renamed schema
     /// does that.
     whole_copy: Option<Lineage>,
@@ -278,13 +275,12 @@ impl LossMachine {
         name: &Name,
         report: LogsReport,
     ) -> Option<Vec<LossRecord>> {
-        if report.joining.is_some_and(|log| log != facts.machine.lineage()) {
+        if report.joining != facts.machine.lineage() {
             return None;
         }
-        self.database(facts, name).tells_marks = report.joining.is_some();
         let reporter = Some(Reporter {
             name,
-            is_new_copy: report.is_new_copy(),
+            is_new_copy: report.is_first,
         });
         self.other_logs.take(name, report);
         let own = OwnLog {

@@ -88,24 +88,17 @@ pub struct Evidence {
 }
 
 /// What one database remembers of the logs other than the coordinator's.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct LogsReport {
     /// Those logs. One that is left out is forgotten for this database.
     pub logs: Vec<(Lineage, Remains)>,
-    /// More about each of them. It is empty if the agent sends no evidence.
+    /// More about each of them.
     pub evidence: BTreeMap<Lineage, Evidence>,
-    /// The log that the agent believes to be the coordinator's. `None` if the agent sends no evidence.
-    pub joining: Option<Lineage>,
-    /// Whether the database has no marks of the coordinator's log yet.
+    /// The log that the agent believes to be the coordinator's.
+    pub joining: Lineage,
+    /// Whether the database has no marks of the coordinator's log yet. It may then be another copy than the one that
+    /// reported before, so earlier reports must not count.
     pub is_first: bool,
-}
-
-impl LogsReport {
-    /// Whether this may be another copy than the one that reported before, so that earlier reports must not count. An
-    /// agent that sends no evidence is never taken for one.
-    pub(crate) fn is_new_copy(&self) -> bool {
-        self.is_first && self.joining.is_some()
-    }
 }
 
 /// The database whose report has just arrived.
@@ -216,16 +209,6 @@ fn withdrawn(record: &LossRecord) -> LossRecord {
 }
 
 impl OtherLogs {
-    /// Takes a report without evidence, which has only [`LogsReport::logs`] and [`LogsReport::is_first`].
-    pub fn note(&mut self, database: &Name, logs: Vec<(Lineage, Remains)>, is_first: bool) {
-        let report = LogsReport {
-            logs,
-            is_first,
-            ..LogsReport::default()
-        };
-        self.take(database, report);
-    }
-
     /// Replaces a database's last report.
     pub(crate) fn take(&mut self, database: &Name, mut report: LogsReport) {
         if self.reporters.len() >= MAX_DATABASES && !self.reporters.contains(database) {
@@ -237,7 +220,7 @@ impl OtherLogs {
             Some((*lineage, log.databases.remove(database)?))
         };
         let mut before = BTreeMap::from_iter(self.logs.iter_mut().filter_map(take));
-        if report.is_new_copy() {
+        if report.is_first {
             before.clear();
         }
         for (lineage, mut remains) in report.logs {

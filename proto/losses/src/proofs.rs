@@ -91,13 +91,10 @@ impl LossMachine {
         Release { fates, partners }
     }
 
-    /// The mark that this database has stored. `None` if nobody may wait for it to rise, because its agent does not
-    /// report it or a loss holds it back.
+    /// The mark that this database has stored. `None` if nobody may wait for it to rise, because a loss holds it back.
     fn awaited_mark(&self, facts: Facts<'_>, name: &Name) -> Option<Floor> {
         let known = self.databases.get(name);
-        let is_older = facts.is_connected(name) && known.is_none_or(|one| !one.tells_marks);
-        (!is_older && !facts.losses.has_open(name))
-            .then(|| known.map(|one| one.low_water).unwrap_or_default())
+        (!facts.losses.has_open(name)).then(|| known.map(|one| one.low_water).unwrap_or_default())
     }
 }
 

@@ -25,7 +25,7 @@ const LONGEST_SCAN_MS: UnixMillis = 15_000;
 pub struct Scan {
     /// Where the resource manager is. Empty if the replica does not know.
     pub address: String,
-    /// A reading of the coordinator's clock from before the call. Older libraries give none.
+    /// A reading of the coordinator's clock from before the call. A replica has none before its first answer.
     pub after: Option<UnixMillis>,
     /// Whether the replica stops now.
     pub is_last: bool,
@@ -56,20 +56,14 @@ pub struct Scans(BTreeMap<Name, Vec<Kept>>);
 impl Scans {
     /// Replaces the last scan of the same resource manager, and returns the branches of all those with this name. `at`
     /// is the wall clock and the coordinator's uptime.
-    pub fn note(
-        &mut self,
-        name: &Name,
-        scan: Scan,
-        at @ (_, uptime): (UnixMillis, Millis),
-    ) -> Vec<DatabaseBranch> {
+    pub fn note(&mut self, name: &Name, scan: Scan, at: (UnixMillis, Millis)) -> Vec<DatabaseBranch> {
         let own = scan.branches.iter().filter(|one| !one.transaction_id.is_empty());
         let own = BTreeSet::from_iter(own.map(|one| &one.xa_id));
         let is_replaced = |old: &Kept| {
-            // A branch is in only one resource manager, and an older library's scan may have been of any.
+            // A branch is in only one resource manager.
             old.scan.address == scan.address
                 || old.scan.branches.iter().any(|one| own.contains(&one.xa_id))
                 || old.has_left()
-                || old.scan.address.is_empty() && old.scan.after.is_none() && old.at.1 + SILENCE_MS < uptime
         };
         let all = self.0.entry(name.clone()).or_default();
         all.retain(|old| !is_replaced(old));

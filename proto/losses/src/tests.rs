@@ -222,7 +222,7 @@ fn a15_a_range_is_withdrawn_by_a_newer_copy_and_not_by_a_still_older_one() {
     }
 }
 
-/// Logs have these, and an older version reads them after a downgrade.
+/// Logs have these.
 #[test]
 fn the_stored_ids_and_sentences_are_unchanged() {
     let (mark, log) = (Floor { counter: 2, seq: 7 }, Lineage(0xab << 64 | 1));

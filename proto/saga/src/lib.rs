@@ -62,7 +62,7 @@ pub use recall::{check_record, recipients};
 pub use repeats::{is_repeat, json_with_safe_repeats, with_safe_repeats};
 pub use replay::Replay;
 pub use response::Response;
-pub use results::{TEMPLATE_PREFIX, check_filled_text, http_services, request, uses_templates};
+pub use results::{TEMPLATE_PREFIX, check_filled_text, http_services, request};
 pub use saga::{Saga, has_ended};
 pub use sent_key::{KeyLengths, check_reported_keys};
 pub use view::word;

@@ -59,12 +59,6 @@ pub(crate) fn has_templates(work: &StepWork) -> bool {
     is_http(work) || payloads.any(|payload| payload.starts_with(TEMPLATE_PREFIX.as_bytes()))
 }
 
-/// Whether a definition has an HTTP step or a placeholder. A version that knows neither would send them as they are.
-#[must_use]
-pub fn uses_templates(definition: &SagaDefinition) -> bool {
-    works(&definition.steps).any(has_templates)
-}
-
 /// Work with its placeholders filled.
 pub(crate) enum Filled {
     Http(Box<Request>),

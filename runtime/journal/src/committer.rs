@@ -14,7 +14,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use covenant_histogram::AtomicHistogram;
+use covenant_base::histogram::AtomicHistogram;
 use tokio::sync::watch;
 
 use crate::archive::Bounds;

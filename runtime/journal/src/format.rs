@@ -1,16 +1,7 @@
 //! Numbers the formats of a store. A version refuses a format that is higher than it knows.
 
-/// The format of a new directory.
-pub const FORMAT: u32 = 1;
-/// The format of a directory once it has a feed.
-pub const FORMAT_WITH_FEED: u32 = 2;
-/// The format of a directory once it has a saga or a reservation.
-pub const FORMAT_WITH_SAGAS: u32 = 3;
-/// The format of a directory once it has a saga with an HTTP step, or with a placeholder for a result.
-pub const FORMAT_WITH_HTTP_STEPS: u32 = 4;
-/// The format of a coordinator's directory once it has run a transaction under presumed commit.
-pub const FORMAT_WITH_PRESUMED_COMMIT: u32 = 5;
-/// The format of a coordinator's directory once it has a stored definition of a saga.
-pub const FORMAT_WITH_DEFINITIONS: u32 = 6;
-/// The newest format that this version reads.
-pub const NEWEST_FORMAT: u32 = FORMAT_WITH_DEFINITIONS;
+/// The format of a directory from its first start on. Formats 1 to 5 lack some kinds of records, and are raised to it.
+pub const FORMAT: u32 = 6;
+/// The newest format that this version reads. A feature that needs more than [`FORMAT`] raises the directory when it
+/// is first used, with [`crate::Journal::use_format`], so that a site can upgrade one process at a time.
+pub const NEWEST_FORMAT: u32 = FORMAT;

@@ -10,7 +10,7 @@
 
 use std::fmt;
 
-use crate::format::{FORMAT, FORMAT_WITH_FEED};
+use crate::format::FORMAT;
 use crate::limits::{CHUNK_BYTES, KEY_BYTES_MAX};
 
 /// A separate key space inside an image.
@@ -261,25 +261,15 @@ pub trait Image: Send + Sync + 'static {
     /// The live keys of a space up to and including `to`, descending.
     fn scan_back(&self, space: Space, to: &Key) -> Scan;
 
-    /// Whether the store is marked as one with a feed.
-    fn has_feed(&self) -> bool {
-        false
-    }
-
-    /// Durably marks the store as having a feed, to keep out versions that would drop it. Cheap if already marked.
-    fn mark_feed(&self) -> Result<(), ImageError> {
-        Ok(())
-    }
-
     /// The store's format.
     fn format(&self) -> u32 {
-        if self.has_feed() { FORMAT_WITH_FEED } else { FORMAT }
+        FORMAT
     }
 
     /// Durably raises the format, to keep out versions that would drop the newer data. Cheap if it is already that
     /// high.
-    fn raise_format(&self, format: u32) -> Result<(), ImageError> {
-        if format > FORMAT { self.mark_feed() } else { Ok(()) }
+    fn raise_format(&self, _format: u32) -> Result<(), ImageError> {
+        Ok(())
     }
 
     /// Whether its directory was removed or replaced, so that the next start would not find what is written now.

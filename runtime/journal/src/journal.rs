@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use covenant_histogram::Histogram;
+use covenant_base::histogram::Histogram;
 use tokio::sync::watch;
 
 use crate::archive::ArchiveReader;
@@ -173,12 +173,6 @@ impl Journal {
     /// If its LSN is not durable (*a checkpoint summarises durable records*) or is below the current checkpoint's,
     /// or if it drops archive items that do not exist.
     pub fn start_checkpoint(&self, checkpoint: Checkpoint, updates: ArchiveUpdates) -> Result<(), Error> {
-        if !updates.sagas.items.is_empty() {
-            self.use_format(crate::FORMAT_WITH_SAGAS);
-        }
-        if !updates.feed.items.is_empty() {
-            self.use_feed();
-        }
         let durable = self.durable_lsn();
         let shared = &self.inner.shared;
         assert!(
@@ -252,16 +246,6 @@ impl Journal {
     /// Raises the directory to this format before the next record is written.
     pub fn use_format(&self, format: u32) {
         self.inner.shared.format.fetch_max(format, Ordering::Release);
-    }
-
-    /// Raises the directory to [`FORMAT_WITH_FEED`](crate::FORMAT_WITH_FEED) before the next record is written.
-    pub fn use_feed(&self) {
-        self.use_format(crate::FORMAT_WITH_FEED);
-    }
-
-    /// Whether the directory has `FORMAT_WITH_FEED` or a newer format.
-    pub fn has_feed(&self) -> bool {
-        self.inner.image.has_feed()
     }
 
     /// Whether its directory was removed or replaced. Callers must then refuse new work, and say [`crate::gone_text`].

@@ -24,7 +24,6 @@ mod backup;
 mod chain;
 mod checkpoint;
 mod committer;
-mod deprecated;
 mod directory;
 mod end_mark;
 mod entry;
@@ -60,17 +59,12 @@ pub use archive::{ArchiveReader, ArchiveScan};
 pub use backup::{Backup, BackupHeader};
 pub use chain::{ChainHash, ChainReader, Link, chain_hash};
 pub use checkpoint::{ArchiveUpdates, Checkpoint, FeedUpdate};
-pub use covenant_histogram::{BUCKETS, Histogram};
-#[allow(deprecated)]
-pub use deprecated::{SPREAD_PLACES, Spread, Spreads};
+pub use covenant_base::histogram::{BUCKETS, Histogram};
 pub use directory::{Directory, StartReport, check_directory, prepare, set_role};
 pub use end_mark::LostTail;
 pub use envelope::{Damaged, Envelope, Force, Head, HeadRef, Records, XID_BYTES, XidBytes, decode};
 pub use error::Error;
-pub use format::{
-    FORMAT, FORMAT_WITH_DEFINITIONS, FORMAT_WITH_FEED, FORMAT_WITH_HTTP_STEPS, FORMAT_WITH_PRESUMED_COMMIT,
-    FORMAT_WITH_SAGAS, NEWEST_FORMAT,
-};
+pub use format::{FORMAT, NEWEST_FORMAT};
 pub use image::{Batch, Change, Image, ImageError, Item, Key, Scan, Space};
 pub use index::{Filling, IdIndex, Tag, Tags};
 pub use journal::{Histograms, Journal, Lsn, Stats};

@@ -33,8 +33,7 @@ pub(crate) struct Manifest {
     pub(crate) sagas_end: u64,
 }
 
-/// Each version with its number of fields. The oldest version with enough fields is written, so that older releases can
-/// read it.
+/// Each version with its number of fields. The last one is written.
 const MANIFEST_VERSIONS: [(u8, usize); 3] = [(1, 5), (2, 7), (3, 9)];
 
 impl Manifest {
@@ -52,8 +51,7 @@ impl Manifest {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let last_used = self.archives().iter().rposition(|(_, items)| items.end > 0);
-        let (version, count) = MANIFEST_VERSIONS[last_used.unwrap_or(0)];
+        let (version, _) = MANIFEST_VERSIONS[2];
         let fields = [
             self.generation,
             self.lsn,
@@ -66,7 +64,7 @@ impl Manifest {
             self.sagas_end,
         ];
         let mut bytes = vec![version];
-        bytes.extend(fields[..count].iter().flat_map(|field| field.to_le_bytes()));
+        bytes.extend(fields.iter().flat_map(|field| field.to_le_bytes()));
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         bytes
     }

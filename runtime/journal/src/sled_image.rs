@@ -18,7 +18,6 @@ use crate::directory::{self, Directory};
 use crate::end_mark::EndMark;
 use crate::error::Error;
 use crate::files::LOG_FILE;
-use crate::format::FORMAT_WITH_FEED;
 use crate::image::{Batch, Image, ImageError, Item, Key, Scan, Space};
 use crate::limits::{LOOKUP_TOUCHES, SCAN_TOUCHES, SLED_CACHE_BYTES, SLED_LOCK_ATTEMPTS};
 use crate::lock::{Lock, SLED_LOCK_PAUSE};
@@ -295,14 +294,6 @@ impl Image for SledImage {
         let start = [space as u8];
         let range = IVec::from(&start[..])..=sled_key(space, to);
         self.caught_scan(self.db.range(range).rev(), LOOKUP_TOUCHES)
-    }
-
-    fn has_feed(&self) -> bool {
-        self.format() >= FORMAT_WITH_FEED
-    }
-
-    fn mark_feed(&self) -> Result<(), ImageError> {
-        self.raise_format(FORMAT_WITH_FEED)
     }
 
     fn format(&self) -> u32 {

@@ -10,17 +10,9 @@ mod process;
 mod report;
 mod server;
 
-pub use covenant_histogram::{BUCKETS, Histogram};
+pub use covenant_base::histogram::{BUCKETS, Histogram};
 pub use process::ProcessFigures;
 pub use report::{LogFigures, Report};
 pub use server::{
     MAX_CONNECTIONS, MAX_REQUEST_BYTES, Monitored, REPORT_TIMEOUT, REQUEST_TIMEOUT, serve, serve_behind,
 };
-
-/// The former name of [`Histogram`].
-#[deprecated(note = "use `Histogram`")]
-pub type Spread = Histogram;
-
-/// The former name of [`BUCKETS`].
-#[deprecated(note = "use `BUCKETS`")]
-pub const PLACES: usize = BUCKETS;

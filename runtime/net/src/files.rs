@@ -1,11 +1,11 @@
 //! Finds and reads a process's certificates, key, access file and token.
 
 use std::fmt::Display;
-use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use covenant_base::text_file;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -207,36 +207,14 @@ fn certificates(path: &Path) -> Result<(Vec<CertificateDer<'static>>, Vec<Certif
     ))
 }
 
-/// Reads a text file, removing byte order marks and indentation, and normalising line ends.
+/// Reads a text file, removing indentation and normalising line ends.
 pub(crate) fn read(path: &Path) -> Result<String, FilesError> {
-    let mut bytes = Vec::new();
-    let read =
-        std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
-    read.map_err(|error| {
-        bad(
-            path,
-            format!("{error}; check the path, and that this user may read it"),
-        )
-    })?;
-    if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(bad(
-            path,
-            format!("it is larger than {MAX_FILE_BYTES} bytes; check the path"),
-        ));
-    }
-    if bytes.contains(&0) {
-        return Err(bad(
-            path,
-            "it is not plain text (perhaps UTF-16 or DER); save it as UTF-8, certificates and keys as PEM",
-        ));
-    }
-    let text = String::from_utf8_lossy(&bytes)
-        .replace('\u{feff}', "")
-        .replace("\r\n", "\n");
+    let way = "check the path; certificates and keys must be PEM, and readable for this user";
+    let text =
+        text_file::read_ascii(path, MAX_FILE_BYTES).map_err(|why| bad(path, format!("{why}; {way}")))?;
     // Separate PEM files that were concatenated without a newline.
     let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
-    Ok(text
-        .split(['\r', '\n'])
-        .flat_map(|line| [line.trim(), "\n"])
+    Ok(text_file::lines(&text)
+        .flat_map(|(_, line)| [line, "\n"])
         .collect())
 }

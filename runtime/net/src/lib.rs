@@ -22,6 +22,8 @@ mod gate;
 mod guarded;
 mod identity;
 pub mod limits;
+#[cfg(feature = "outbound")]
+pub mod outbound;
 pub mod roles;
 mod search;
 mod secret;

@@ -27,7 +27,7 @@ pub const MAX_UNFINISHED_HEALTH_BYTES: usize = 512 * 1024;
 pub const MAX_HANDSHAKES_PER_SECOND: u32 = 1_000;
 
 /// The maximum size of a file of certificates, keys or tokens.
-pub const MAX_FILE_BYTES: u64 = 4 << 20;
+pub const MAX_FILE_BYTES: usize = 4 << 20;
 
 /// How often the files are checked. A change is loaded once two checks in a row agree, so a copy can finish.
 pub const RELOAD_PERIOD: Duration = Duration::from_millis(100);

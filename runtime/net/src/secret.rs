@@ -4,7 +4,6 @@
 //! a rewrite, the last good value stays in use. Certificates and tokens are followed by [`Credentials`](crate::Credentials),
 //! because a change in those must also cut connections.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -110,16 +109,5 @@ fn looks_random(name: &str) -> bool {
 }
 
 fn read(path: &Path) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)
-        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
-        .map_err(|error| error.to_string())?;
-    if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(format!(
-            "it is larger than {MAX_FILE_BYTES} bytes; check the path"
-        ));
-    }
-    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or("it is not UTF-8 text (perhaps UTF-16); save it as UTF-8")?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    covenant_base::text_file::read(path, MAX_FILE_BYTES)
 }

@@ -3,6 +3,7 @@
 //! Participants and the coordinator's log both use it, so one address means the same everywhere.
 
 mod address;
+mod connector;
 pub mod error;
 mod hosts;
 mod overridden;
@@ -10,6 +11,7 @@ mod parameters;
 mod password;
 mod tls;
 
+pub use connector::{Connector, bounded, configure, shares_sessions};
 pub use deadpool_postgres::ClientWrapper as Connection;
 pub use error::Error;
 pub use hosts::{Hosts, check_writable, value};
@@ -21,4 +23,11 @@ pub const CONNECT_TIMEOUT_MS: u64 = 5_000;
 pub const SILENCE_MS: u64 = 10_000;
 
 /// TCP keep-alive probes begin after this many seconds of silence, and follow once a second.
-pub const PROBE_AFTER_S: u64 = SILENCE_MS / 2_000;
+pub(crate) const PROBE_AFTER_S: u64 = SILENCE_MS / 2_000;
+
+/// How long a statement waits for a lock that another transaction holds, in milliseconds.
+/// This also ends a deadlock that the coordinator does not see, well before the default deadline of 5 s.
+pub const LOCK_TIMEOUT_MS: u64 = 1_000;
+
+/// How long one statement may take, in milliseconds. It equals the maximum deadline of a transaction.
+pub const STATEMENT_TIMEOUT_MS: u64 = 60_000;

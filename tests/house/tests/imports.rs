@@ -21,15 +21,13 @@ const FOLDERS: &str = "
 const CRATES: &str = "
     rules:
     proto:
-    histogram:
-    journal: histogram
+    base:
+    journal: base
     fault:
-    net: fault
-    outbound: net
+    net: base fault
     postgres-login: net
-    pki: net
-    monitor: histogram net
-    backup: journal proto
+    pki: base net
+    monitor: base net
     trace: net rules
     saga: proto rules
     agent: rules
@@ -37,29 +35,28 @@ const CRATES: &str = "
     waits: proto
     codec: proto rules
     cluster: journal net postgres-login proto
-    http: codec net proto saga
-    coordinator: agent cluster http net backup codec fault journal losses monitor outbound proto rules saga trace waits
+    http: base codec net proto saga
+    coordinator: agent cluster http net codec fault journal losses monitor proto rules saga trace waits
     participant: net codec fault monitor proto rules trace waits
     ledger: codec fault journal participant proto rules
     postgres: codec fault participant postgres-login rules
     postgres-ledger: ledger participant postgres rules
-    database: agent client codec losses net participant postgres proto rules
-    postgres-server:
-    mysql-server:
+    database: postgres-login agent client codec losses net participant postgres proto rules
+    servers:
     sim: codec fault ledger rules
     bench: rules
     client: net proto rules
     sql: agent client proto rules
-    kit: net client codec journal ledger postgres-server proto rules shop
-    loadtest: net pki client codec database fault journal kit monitor mysql-server postgres-server proto sql
+    kit: base net client codec journal ledger servers proto rules shop
+    loadtest: net pki client codec database fault journal kit monitor servers proto sql
     operator: agent client codec kit proto saga
     page: client kit net notify operator proto reconcile
     reconcile: operator notify client codec kit proto rules
-    site: agent client codec coordinator database journal kit proto rules
+    site: base agent client codec coordinator database journal kit proto rules
     conformance: client codec fault kit proto rules
-    relay: client codec fault monitor net outbound outbox postgres proto rules
-    notify: client kit monitor net postgres outbox relay rules
-    action: client postgres proto rules
+    relay: postgres-login client codec fault monitor net outbox postgres proto rules
+    notify: postgres-login base client kit monitor net postgres outbox relay rules
+    action: postgres-login client postgres proto rules
     outbox: proto
     model: rules
     house:
@@ -67,11 +64,12 @@ const CRATES: &str = "
     saga-sim: proto saga
     agent-sim: agent losses rules
     waits-sim: proto waits
-    covenant: agent database mysql-server sql operator page cluster http net pki backup client codec coordinator fault journal kit ledger loadtest conformance reconcile \
-        relay notify shop site outbox monitor participant postgres postgres-ledger postgres-server proto rules saga trace";
+    covenant: postgres-login base agent database sql operator page cluster http net pki client codec coordinator fault journal kit ledger loadtest conformance reconcile \
+        relay notify shop site outbox monitor participant postgres postgres-ledger servers proto rules saga trace";
 
 /// The subjects know nothing of the loop, so each can be tested without it.
 const COORDINATOR: &str = "
+    backup:
     clock:
     config:
     error: config
@@ -84,8 +82,8 @@ const COORDINATOR: &str = "
     storage: clock config error feed sagas transactions
     driver: clock config databases error feed operators refusal sagas storage transactions
     monitoring: clock databases driver feed operators refusal sagas
-    grpc: clock config databases driver error feed monitoring operators refusal sagas transactions
-    lifecycle: clock config driver error grpc monitoring sagas storage";
+    grpc: backup clock config databases driver error feed monitoring operators refusal sagas transactions
+    lifecycle: backup clock config driver error grpc monitoring sagas storage";
 
 const PARTICIPANT: &str = "
     admin: error handle
@@ -103,6 +101,17 @@ const PARTICIPANT: &str = "
     suite: error logged resource
     tally:
     waits:";
+
+const AGENT: &str = "
+    problem:
+    error: problem
+    servers: error problem
+    stored: error servers
+    agent: error problem servers stored
+    operator: error problem servers stored";
+
+/// The crates that the user docs show.
+const PUBLIC: [&str; 6] = ["proto", "client", "participant", "sql", "action", "outbox"];
 
 /// The packages below `covenant.jta.internal` in Java. All but the first may also use the errors of the API.
 const JTA: &str = "
@@ -223,10 +232,26 @@ fn crates_import_only_whom_they_may() -> Result<()> {
 }
 
 #[test]
+fn every_library_crate_but_the_public_ones_says_that_it_is_internal() -> Result<()> {
+    for source in sources(&["/Cargo.toml"])? {
+        let is_program = ["tests/", "examples/", "tools/cli/"]
+            .iter()
+            .any(|one| source.name.starts_with(one));
+        let is_public = PUBLIC
+            .iter()
+            .any(|name| source.text.contains(&format!("\nname = \"covenant-{name}\"")));
+        let is_internal = source.text.contains("\ndescription = \"Internal. ");
+        assert_eq!(is_internal, !is_public && !is_program, "{}", source.name);
+    }
+    Ok(())
+}
+
+#[test]
 fn modules_import_only_whom_they_may() -> Result<()> {
     let graphs = graphs()?;
     fits(graphs["coordinator/src/"].clone(), COORDINATOR);
     fits(graphs["participant/src/"].clone(), PARTICIPANT);
+    fits(graphs["participant/database/src/"].clone(), AGENT);
     Ok(())
 }
 
@@ -235,7 +260,9 @@ fn the_packages_of_the_transaction_manager_import_only_whom_they_may() -> Result
     let is_error = |class: &str| class.ends_with("Exception") || ["Effect", "Errors"].contains(&class);
     let mut graph = Graph::new();
     for source in sources(&[".java"])? {
-        let Some((package, _)) = (source.name.split_once("/jta/internal/")).and_then(|(_, file)| file.split_once('/')) else {
+        let Some((package, _)) =
+            (source.name.split_once("/jta/internal/")).and_then(|(_, file)| file.split_once('/'))
+        else {
             continue;
         };
         let imports = graph.entry(package.into()).or_default();

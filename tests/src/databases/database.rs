@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use covenant_agent::xa::XaId;
-use covenant_mysql_server::Installed;
+use covenant_servers::mysql::Installed;
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 use tokio::task::spawn_blocking;
@@ -41,7 +41,7 @@ pub enum Kind {
 enum Engine {
     Postgres(Postgres),
     Mysql {
-        server: covenant_mysql_server::Server,
+        server: covenant_servers::mysql::Server,
         _directory: TempDir,
     },
 }
@@ -123,7 +123,7 @@ impl Database {
         let data = directory.path().join("data");
         let server = spawn_blocking(move || -> Result<_> {
             copy_template(&installed.version, &data, || Ok(installed.initialize(&data)?))?;
-            Ok(covenant_mysql_server::Server::open(
+            Ok(covenant_servers::mysql::Server::open(
                 &installed,
                 &data,
                 &borrowed(&settings),

@@ -118,10 +118,7 @@ impl Container<'_> {
             "hosts:/etc/hosts:ro".to_owned(),
         ];
         words.extend(self.mount(objects)?);
-        // The image of the last release gets this machine's etcd, which is older.
-        if !container.text("image")?.contains(":0.1.5") {
-            words.push(format!("{}:/opt:ro", tools().join("etcd").display()));
-        }
+        words.push(format!("{}:/opt:ro", tools().join("etcd").display()));
         words.extend(["--", "PATH=/image:/opt:/usr/bin"].map(str::to_owned));
         for variable in container.list("env")? {
             words.push([variable.text("name")?, variable.text("value")?].join("="));

@@ -179,12 +179,7 @@ async fn a_member_without_its_volume_waits_for_both_others_and_gets_a_new_id_as_
 
 #[tokio::test]
 async fn only_a_change_of_its_own_restarts_etcd_and_never_while_a_member_is_down_as_root() -> Result<()> {
-    // The released members accept a peer only from an address of a name in its certificate.
-    let network = Network {
-        names: "127.0.0.1 covenant.shop.svc",
-        ..Network::default()
-    };
-    test(network, async |site| {
+    test(Network::default(), async |site| {
         site.save_values(|_| "highAvailability: true".to_owned())?;
         site.install_released("ReadWriteMany").await?;
         let application = Application::new(&site, 0).await?;

@@ -121,11 +121,11 @@ impl<'a> Site<'a> {
         self.settles().await
     }
 
-    /// Installs a chart with an older etcd, which runs today's command.
+    /// Installs the last release's chart, which runs today's command.
     pub(crate) async fn install_released(&self, mode: &str) -> Result<()> {
         self.prepare(mode).await?;
         let script = format!(
-            "mkdir released; git -C {:?} archive a3990fa2 deploy/helm deploy/alerts | tar -xC released
+            "mkdir released; git -C {:?} archive c062d1bb deploy/helm deploy/alerts | tar -xC released
              helm -n shop install covenant released/{CHART} -f values.yaml",
             repository()
         );

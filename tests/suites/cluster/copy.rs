@@ -131,7 +131,7 @@ async fn a_replica_of_a_lost_etcd_is_only_restored_and_a_large_log_is_copied_fro
     at_c1("log dump").exits(0).await?.prints(&["LINEAGE"])?;
     at_c1("backup --to c1.backup").exits(0).await?;
     let restored = run("restore --from c1.backup --data-dir first").json(0).await?;
-    let moved = run(&copy("first", &url)).env("COVENANT_ETCD__KEEP_BYTES", "65536");
+    let moved = run(&copy("first", &url)).env("COVENANT_CLUSTER__KEEP_BYTES", "65536");
     moved.exits(0).await?.says(&["larger than"])?;
     run(&copy(&url, "new"))
         .json(6)

@@ -24,7 +24,7 @@ async fn h9_an_owner_behind_a_firewall_keeps_the_log_and_a_dead_one_loses_it_bef
     let store = Store::start().await?;
     let plan = Plan::new()?
         .sharing(&store.url(), 2)?
-        .set("etcd.lease_ms", LONG_LEASE_MS);
+        .set("cluster.lease_ms", LONG_LEASE_MS);
     let line = Proxy::start(plan.coordinator.address()).await?;
     let advertise = format!("--advertise={}", line.url());
     let mut owner = plan.coordinator.clone().argument(advertise).start().await?;

@@ -29,7 +29,7 @@ pub(crate) async fn falls_silent(etcd: &Etcd) -> Result<()> {
 #[tokio::test]
 async fn h5_idle_coordinators_write_nothing_and_a_dead_owner_is_still_replaced() -> Result<()> {
     let etcd = Etcd::start(1, "").await?;
-    let plan = plan(&etcd.url(), 3)?.set("etcd.lease_ms", SHORT_LEASE_MS);
+    let plan = plan(&etcd.url(), 3)?.set("cluster.lease_ms", SHORT_LEASE_MS);
     let mut cluster = plan.start().await?;
     cluster.commits(&Transfer::new("T", 1)).await?;
     let term = format!("term={}", cluster.json(0, "cluster list").await?.number("term")?);
@@ -59,39 +59,12 @@ async fn h5_idle_coordinators_write_nothing_and_a_dead_owner_is_still_replaced()
     cluster.outcome("T").await?.is("COMMITTED")
 }
 
-#[tokio::test]
-async fn heartbeats_are_written_while_a_member_is_listed_that_cannot_read_pulses() -> Result<()> {
-    let etcd = Etcd::start(1, "").await?;
-    let plan = plan(&etcd.url(), 1)?.set("etcd.lease_ms", SHORT_LEASE_MS);
-    let _cluster = plan.start().await?;
-    falls_silent(&etcd).await?;
-    let older = r#"{"name":"old","address":"old","version":"0.1.0","behind_bytes":0,"can_take_over":true}"#;
-    etcd.ctl("put /covenant/member:old").arg(older).exits(0).await?;
-    for keys in ["state:owner", "member:http"] {
-        let version = async || {
-            let found = etcd
-                .ctl(&format!("get -w json --prefix /covenant/{keys}"))
-                .exits(0)
-                .await?;
-            found.json()?.number("kvs.0.version")
-        };
-        let before = version().await?;
-        eventually(async || {
-            (version().await? > before + 3.0)
-                .then_some(())
-                .context("it is silent")
-        })
-        .await?;
-    }
-    Ok(())
-}
-
 /// `OLD_COVENANT` names the command of an older release. Without it, both coordinators are this version.
 #[tokio::test]
 async fn an_older_coordinator_joins_an_idle_cluster_and_they_hand_over_both_ways() -> Result<()> {
     let old = std::env::var_os("OLD_COVENANT").unwrap_or(binary()?.into());
     let etcd = Etcd::start(1, "").await?;
-    let mut plan = plan(&etcd.url(), 2)?.set("etcd.lease_ms", SHORT_LEASE_MS);
+    let mut plan = plan(&etcd.url(), 2)?.set("cluster.lease_ms", SHORT_LEASE_MS);
     plan.others[0] = plan.others[0].clone().program(vec![old, "serve".into()]);
     let mut cluster = plan.start().await?;
     cluster.member(1).stop_cleanly().await?;

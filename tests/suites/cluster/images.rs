@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use covenant_cluster::{About, Member, Replica, Settings};
 use covenant_journal::limits::{CHUNK_BYTES, KEY_BYTES_MAX};
-use covenant_journal::{Batch, FORMAT_WITH_SAGAS, Image, Key, MemoryImage, Options, Space, open_store};
+use covenant_journal::{Batch, Image, Key, MemoryImage, NEWEST_FORMAT, Options, Space, open_store};
 use covenant_tests::etcd::Etcd;
 use covenant_tests::prelude::*;
 use covenant_tests::store::Store;
@@ -67,14 +67,14 @@ fn conforms(keeps_format: bool, mut open: impl FnMut() -> Result<Arc<dyn Image>>
         holds(&*image, &values)?;
         (0..batches).try_for_each(|round| change(&*image, &mut values, round))?;
         image.apply(&Batch::new())?;
-        image.raise_format(if batches == 1 { FORMAT_WITH_SAGAS } else { 1 })?;
+        image.raise_format(if batches == 1 { NEWEST_FORMAT } else { 1 })?;
         image.flush()?;
         image.sync()?;
         holds(&*image, &values)?;
     }
     let (image, mut prefixes) = (open()?, vec![values.clone()]);
     holds(&*image, &values)?;
-    ensure!(!keeps_format || (image.has_feed() && image.format() == FORMAT_WITH_SAGAS));
+    ensure!(!keeps_format || image.format() == NEWEST_FORMAT);
     for round in 30..40 {
         change(&*image, &mut values, round)?;
         prefixes.push(values.clone());

@@ -117,7 +117,7 @@ fn end_lease(etcd: &Etcd) -> Result<()> {
 
 fn through(plan: Plan, hosts: impl std::fmt::Display) -> Plan {
     plan.with(Who::Coordinator, |c1| {
-        c1.variable("COVENANT_ETCD__URL", format!("etcd://{hosts}"))
+        c1.variable("COVENANT_CLUSTER__URL", format!("etcd://{hosts}"))
     })
 }
 
@@ -126,7 +126,7 @@ async fn h1_a_write_that_arrives_after_the_take_over_never_lands() -> Result<()>
     let etcd = Etcd::start(1, "").await?;
     let proxy = Proxy::start(&etcd).await?;
     proxy.state.send_modify(|state| state.holds_from_marked = true);
-    let plan = through(plan(&etcd.url(), 2)?, proxy.listen).set("etcd.lease_ms", SHORT_LEASE_MS);
+    let plan = through(plan(&etcd.url(), 2)?, proxy.listen).set("cluster.lease_ms", SHORT_LEASE_MS);
     // Waiting for etcd is not a disk that hangs, and must not end the process.
     let mut plan = plan.set("log.force_timeout_ms", SHORT_LEASE_MS / 2);
     // The successor writes nothing, so only the owner's key keeps the late write out.
@@ -154,9 +154,9 @@ async fn h3_a_take_that_a_late_write_overtakes_fails_and_the_successor_has_that_
     let etcd = Etcd::start(1, "").await?;
     let (first, second) = (Proxy::start(&etcd).await?, Proxy::start(&etcd).await?);
     first.state.send_modify(|state| state.holds_from_marked = true);
-    let mut plan = through(plan(&etcd.url(), 2)?, first.listen).set("etcd.lease_ms", SHORT_LEASE_MS);
+    let mut plan = through(plan(&etcd.url(), 2)?, first.listen).set("cluster.lease_ms", SHORT_LEASE_MS);
     let url = format!("etcd://{}", second.listen);
-    plan.others[0] = plan.others[0].clone().variable("COVENANT_ETCD__URL", url);
+    plan.others[0] = plan.others[0].clone().variable("COVENANT_CLUSTER__URL", url);
     let mut cluster = plan.start().await?;
     second.state.send_modify(|state| state.holds_owners = true);
     let call = cluster.send(Transfer::new(MARKED, 100).transaction());

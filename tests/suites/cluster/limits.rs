@@ -13,7 +13,7 @@ use futures_util::future::try_join_all;
 
 use super::take_over::{LONG_LEASE_MS, SHORT_LEASE_MS, plan};
 
-/// The smallest `etcd.keep_bytes`.
+/// The smallest `cluster.keep_bytes`.
 const KEEP_BYTES: u64 = 64 << 10;
 
 /// Commits transfers with the largest events, all at once.
@@ -66,7 +66,7 @@ async fn the_largest_rounds_fit_the_smallest_limits_and_smaller_limits_are_refus
     let mut etcd = Etcd::start(1, "--max-request-bytes 1048576 --max-txn-ops 3").await?;
     let line = Proxy::start(etcd.addresses()[0]).await?;
     line.cut(Cut::Slow);
-    let plan = plan(&etcd.url(), 1)?.set("etcd.url", line.url().replace("http", "etcd"));
+    let plan = plan(&etcd.url(), 1)?.set("cluster.url", line.url().replace("http", "etcd"));
     let mut cluster = plan.set("log.checkpoint_records", 20).start().await?;
     ensure!(
         line.passed().1 < 1 << 20,
@@ -99,7 +99,7 @@ async fn the_largest_rounds_fit_the_smallest_limits_and_smaller_limits_are_refus
 async fn work_goes_on_after_a_quota_alarm_and_a_compaction_by_somebody_else() -> Result<()> {
     let etcd = Etcd::start(1, "--quota-backend-bytes 2000000").await?;
     let mut cluster = plan(&etcd.url(), 2)?
-        .set("etcd.lease_ms", SHORT_LEASE_MS)
+        .set("cluster.lease_ms", SHORT_LEASE_MS)
         .start()
         .await?;
     cluster.member(1).kill()?;
@@ -130,7 +130,7 @@ async fn work_goes_on_after_a_quota_alarm_and_a_compaction_by_somebody_else() ->
 async fn h7_etcd_keeps_what_too_few_disks_have_and_stays_bounded() -> Result<()> {
     let etcd = Etcd::start(1, "").await?;
     let cluster = plan(&etcd.url(), 1)?
-        .set("etcd.keep_bytes", KEEP_BYTES)
+        .set("cluster.keep_bytes", KEEP_BYTES)
         .start()
         .await?;
     // The last of them may be refused already.
@@ -140,7 +140,7 @@ async fn h7_etcd_keeps_what_too_few_disks_have_and_stays_bounded() -> Result<()>
         .client()
         .execute(&Transfer::new("U", 1).transaction(), Duration::from_secs(2))
         .await;
-    contains(&format!("{refused:?}"), &["etcd.copies"])?;
+    contains(&format!("{refused:?}"), &["cluster.copies"])?;
     etcd.ctl("get /covenant/state:start")
         .await?
         .prints(&["\"offset\":0"])?;
@@ -153,8 +153,8 @@ async fn h7_etcd_keeps_what_too_few_disks_have_and_stays_bounded() -> Result<()>
 #[tokio::test]
 async fn a_new_standby_saves_the_log_of_a_lone_owner_whose_directory_is_deleted() -> Result<()> {
     let etcd = Etcd::start(1, "").await?;
-    let plan = plan(&etcd.url(), 1)?.set("etcd.keep_bytes", KEEP_BYTES);
-    let mut cluster = plan.set("etcd.copies", 1).start().await?;
+    let plan = plan(&etcd.url(), 1)?.set("cluster.keep_bytes", KEEP_BYTES);
+    let mut cluster = plan.set("cluster.copies", 1).start().await?;
     for prefix in "K L M N O P Q R S T".split(' ') {
         eventually(async || fill(&cluster, prefix, 10).await).await?;
     }
@@ -182,10 +182,10 @@ async fn a_wiped_member_is_killed_while_it_copies_a_replica_and_later_knows_ever
     let plan = Plan::new()?
         .with_tls()?
         .on_etcd(&etcd, 2)?
-        .set("etcd.lease_ms", LONG_LEASE_MS);
+        .set("cluster.lease_ms", LONG_LEASE_MS);
     let plan = plan
-        .set("etcd.keep_bytes", KEEP_BYTES)
-        .set("etcd.copies", 1)
+        .set("cluster.keep_bytes", KEEP_BYTES)
+        .set("cluster.copies", 1)
         .set("log.checkpoint_records", 50);
     let proxy = Proxy::start(plan.coordinator.address()).await?;
     let advertised = format!("--advertise={}", proxy.url().replace("http", "https"));
@@ -274,8 +274,8 @@ async fn a_user_with_rights_only_to_the_prefix_signs_in_again_when_its_token_exp
         .split(',')
         .try_for_each(|line| etcd.ctl(line).output().map(drop))?;
     let plan = plan(&etcd.url(), 1)?
-        .set("etcd.user", "app")
-        .set("etcd.password_file", password.display());
+        .set("cluster.user", "app")
+        .set("cluster.password_file", password.display());
     plan.coordinator
         .spawn()?
         .says(&["ETCD_UNAVAILABLE", "invalid user ID or password"])
@@ -304,11 +304,11 @@ async fn etcd_may_ask_for_a_client_certificate_of_its_own_authority() -> Result<
     );
     let (etcd, anonymous) = (Etcd::start(1, &flags).await?, scratch()?);
     fs::copy(directory.path().join("ca.crt"), anonymous.path().join("ca.crt"))?;
-    let plan = plan(&etcd.url(), 1)?.set("etcd.tls_dir", anonymous.path().display());
+    let plan = plan(&etcd.url(), 1)?.set("cluster.tls_dir", anonymous.path().display());
     plan.coordinator
         .spawn()?
-        .says(&["ETCD_UNAVAILABLE", "etcd.tls_dir"])
+        .says(&["ETCD_UNAVAILABLE", "cluster.tls_dir"])
         .await?;
-    let cluster = plan.set("etcd.tls_dir", at).start().await?;
+    let cluster = plan.set("cluster.tls_dir", at).start().await?;
     cluster.commits(&Transfer::new("T", 1)).await.map(drop)
 }

@@ -38,8 +38,8 @@ async fn a_takeover_aborts_before_the_decision_and_commits_after_it() -> Result<
     let mut plan = Plan::new()?
         .with_tls()?
         .sharing(&store.url(), 2)?
-        .set("etcd.lease_ms", LONG_LEASE_MS)
-        .set("etcd.wait_for_lease", true);
+        .set("cluster.lease_ms", LONG_LEASE_MS)
+        .set("cluster.wait_for_lease", true);
     plan.others[0] = plan.others[0]
         .clone()
         .watched()?

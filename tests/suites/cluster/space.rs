@@ -91,7 +91,7 @@ async fn the_guides_set_up_works_before_and_after_authentication_is_turned_on() 
         .replace(" 1m", " 1s");
     let (etcd, directory) = (Etcd::start(1, &flags).await?, scratch()?);
     let plan = as_prescribed(&etcd, directory.path())?;
-    let mut cluster = plan.set("etcd.lease_ms", SHORT_LEASE_MS).start().await?;
+    let mut cluster = plan.set("cluster.lease_ms", SHORT_LEASE_MS).start().await?;
     cluster.commits(&Transfer::new("before", 1)).await?;
     add_users(&etcd, directory.path()).await?;
     cluster
@@ -122,13 +122,17 @@ async fn the_guides_set_up_works_before_and_after_authentication_is_turned_on() 
 #[tokio::test]
 async fn a_user_who_may_not_compact_is_told_so_at_the_start_and_in_the_status() -> Result<()> {
     let (etcd, directory) = (Etcd::start(1, "--bcrypt-cost 4").await?, scratch()?);
-    let plan = as_prescribed(&etcd, directory.path())?.set("etcd.compact", true);
+    let plan = as_prescribed(&etcd, directory.path())?.set("cluster.compact", true);
     add_users(&etcd, directory.path()).await?;
     let mut cluster = plan.start().await?;
     let tried = etcd.ctl("--user covenant:covenant compact 1").await?;
     // Older releases, such as Debian's, let every user compact. The status must agree with etcd in both cases.
     if tried.stderr.contains("permission denied") {
-        let ways = ["--auto-compaction-retention", "etcd.compact = false", "role root"];
+        let ways = [
+            "--auto-compaction-retention",
+            "cluster.compact = false",
+            "role root",
+        ];
         for number in 0..2 {
             cluster.member(number).says(&ways).await?;
         }
@@ -157,13 +161,13 @@ async fn a_user_who_may_not_compact_is_told_so_at_the_start_and_in_the_status() 
 #[tokio::test]
 async fn a_filling_etcd_is_reported_and_then_refuses_work_and_the_log_keeps_its_owner() -> Result<()> {
     let etcd = Etcd::start(1, &format!("--quota-backend-bytes {QUOTA_BYTES}")).await?;
-    let mut plan = plan(&etcd.url(), 2)?.set("etcd.lease_ms", SHORT_LEASE_MS);
+    let mut plan = plan(&etcd.url(), 2)?.set("cluster.lease_ms", SHORT_LEASE_MS);
     plan.coordinator = plan.coordinator.watched()?;
     let plan = plan
-        .set("etcd.compact", false)
-        .set("etcd.quota_bytes", QUOTA_BYTES);
+        .set("cluster.compact", false)
+        .set("cluster.quota_bytes", QUOTA_BYTES);
     let cluster = plan.start().await?;
-    cluster.coordinator.says(&["16 times etcd.keep_bytes"]).await?;
+    cluster.coordinator.says(&["16 times cluster.keep_bytes"]).await?;
     fill_to(&etcd, &cluster, 0.72).await?;
     needs(&cluster, "ETCD_FILLING", &["its quota is 4194304"]).await?;
     cluster.commits(&Transfer::new("T", 1)).await?;
@@ -202,7 +206,7 @@ async fn a_filling_etcd_is_reported_and_then_refuses_work_and_the_log_keeps_its_
 async fn an_owner_that_may_compact_does_so_at_once_when_space_is_short() -> Result<()> {
     let etcd = Etcd::start(1, &format!("--quota-backend-bytes {QUOTA_BYTES}")).await?;
     let cluster = plan(&etcd.url(), 1)?
-        .set("etcd.quota_bytes", QUOTA_BYTES)
+        .set("cluster.quota_bytes", QUOTA_BYTES)
         .start()
         .await?;
     let is_compacted = async || {

@@ -19,8 +19,8 @@ pub(crate) const SHORT_LEASE_MS: u64 = 4_000;
 pub(crate) fn plan(url: &str, coordinators: usize) -> Result<Plan> {
     Ok(Plan::new()?
         .sharing(url, coordinators)?
-        .set("etcd.lease_ms", LONG_LEASE_MS)
-        .set("etcd.wait_for_lease", true))
+        .set("cluster.lease_ms", LONG_LEASE_MS)
+        .set("cluster.wait_for_lease", true))
 }
 
 /// Asks one server about the transaction T; NOT_FOUND is a successful answer.
@@ -39,7 +39,7 @@ pub(crate) async fn ask(channel: tonic::transport::Channel) -> Result<()> {
 async fn h5_a_paused_owner_wakes_up_and_says_neither_not_found_nor_abort() -> Result<()> {
     let store = Store::start().await?;
     let mut cluster = plan(&store.url(), 2)?
-        .set("etcd.lease_ms", SHORT_LEASE_MS)
+        .set("cluster.lease_ms", SHORT_LEASE_MS)
         .start()
         .await?;
     let (mut rogue, channel) = (

@@ -140,7 +140,6 @@ async fn e6_a_damaged_commit_leaves_a_named_gap_and_moves_no_other_event() -> Re
         records.push(head, Force::Now, if is_lost { &[0xff] } else { &record.payload });
     }
     let journal = Journal::open(&directory, Options::new("coordinator"))?.journal;
-    journal.use_feed();
     journal.append(&records);
     drop(journal);
 

@@ -41,9 +41,9 @@ async fn every_answer_is_true_after_a_takeover_and_after_a_restore() -> Result<(
     let (etcd, (nowhere, _reserved)) = (Etcd::start(1, "").await?, free_port()?);
     let on_etcd = |launch: Launch| {
         launch
-            .variable("COVENANT_ETCD__URL", etcd.url())
-            .variable("COVENANT_ETCD__CREATE", true)
-            .variable("COVENANT_ETCD__LEASE_MS", LEASE_MS)
+            .variable("COVENANT_CLUSTER__URL", etcd.url())
+            .variable("COVENANT_CLUSTER__CREATE", true)
+            .variable("COVENANT_CLUSTER__LEASE_MS", LEASE_MS)
     };
     let alone = OnceCell::new();
     // With its true address, the standby would lead the services around their lines.

@@ -2,8 +2,9 @@
 
 use covenant_action::{Action, Answer, Failure, postgres as action};
 use covenant_participant::Resource;
-use covenant_postgres::{Check, Connector, Options, Purpose};
+use covenant_postgres::{Check, Options, Purpose};
 use covenant_postgres_ledger::PostgresLedger;
+use covenant_postgres_login::Connector;
 use covenant_tests::postgres::{SETTINGS, connect};
 use covenant_tests::prelude::*;
 use covenant_tests::relay::reports;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use anyhow::Result;
-use covenant_ledger::{AccountName, Served};
+use covenant_ledger::{AccountName, Backend};
 use covenant_participant::{Error, Resource};
 use covenant_rules::Vote;
 use futures_util::future::join_all;

@@ -3,7 +3,8 @@
 use std::time::Instant;
 
 use covenant_participant::Resource;
-use covenant_postgres::{CONFLICT, Check, Connector, Error, Purpose};
+use covenant_postgres::{CONFLICT, Check, Error, Purpose};
+use covenant_postgres_login::Connector;
 use covenant_tests::postgres::{Postgres, SETTINGS, connect};
 use covenant_tests::prelude::*;
 use covenant_tests::process::signal;

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use anyhow::{Context, Result};
 use covenant_ledger::{
-    AccountName, Assertion, Currency, Direction, Ledger, Leg, Operation, Options, Served, encode,
+    AccountName, Assertion, Backend, Currency, Direction, Ledger, Leg, Operation, Options, encode,
 };
 use covenant_participant::suite::{self, Samples};
 use covenant_participant::{Branch, Resource};
@@ -31,7 +31,7 @@ pub(crate) async fn open(url: &str) -> Result<PostgresLedger> {
 }
 
 /// Carol is in another currency, dora is not there.
-async fn open_accounts(ledger: &impl Served) -> Result<()> {
+async fn open_accounts(ledger: &impl Backend) -> Result<()> {
     for account in ["alice=1000:THB", "bob=0:THB", "carol=500:EUR"] {
         ledger.open_account(&account.parse()?).await?;
     }
@@ -90,7 +90,7 @@ const BALANCES: &str =
     "SELECT string_agg(name || ' ' || posted, ', ' ORDER BY name) FROM covenant_ledger.account";
 
 /// Everything that outsiders see of a ledger, without the times.
-async fn seen(ledger: &impl Served) -> Result<String> {
+async fn seen(ledger: &impl Backend) -> Result<String> {
     // It is there; its answer waits until all before it is durable, which that of an abort need not.
     ledger.open_account(&"alice=0:THB".parse()?).await?;
     let mut seen = String::new();
@@ -178,7 +178,7 @@ fn any_operation(dice: &mut Dice) -> Operation {
 }
 
 /// Plays what a seed says, and writes down every answer. An attempt's number is that of its step.
-async fn play(seed: u64, participant: &impl Resource, ledger: &impl Served) -> Result<Vec<String>> {
+async fn play(seed: u64, participant: &impl Resource, ledger: &impl Backend) -> Result<Vec<String>> {
     let mut dice = Dice::new(seed, 0);
     let (mut said, mut open, mut done): (_, Vec<Xid>, Vec<u64>) = (Vec::new(), Vec::new(), Vec::new());
     for seq in 1..=STEPS {
@@ -347,7 +347,7 @@ async fn branches_that_come_together_share_transactions_and_never_overdraw() -> 
 async fn the_figures_rise_with_what_is_written() -> Result<()> {
     let server = Postgres::shared()?;
     let ledger = open(&server.database("figures").await?).await?;
-    let counts_forces = !covenant_postgres_server::Installed::find()?
+    let counts_forces = !covenant_servers::postgres::Installed::find()?
         .version
         .contains(") 13.");
     let before = ledger.figures().await?;

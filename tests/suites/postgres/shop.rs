@@ -95,7 +95,7 @@ impl Shop {
         Self::on(Server::new(settings)?.into()).await
     }
 
-    pub(crate) fn server(&mut self) -> &mut covenant_postgres_server::Server {
+    pub(crate) fn server(&mut self) -> &mut covenant_servers::postgres::Server {
         &mut Arc::get_mut(&mut self.server).unwrap().server
     }
 

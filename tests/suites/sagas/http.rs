@@ -58,11 +58,6 @@ impl Rig {
         let (line, state) = (format!("saga get {id}"), format!("state={state}"));
         self.cluster.shows(exit, &line, &state).await.map(drop)
     }
-
-    fn format(&self) -> Result<Value> {
-        let text = fs::read_to_string(self.cluster.coordinator.data_dir().join("format"))?;
-        Ok(serde_json::from_str::<Value>(&text)?["format"].clone())
-    }
 }
 
 const CHARGE: &str = "{name: charge, backoff: 10ms, do: {http: api, request: POST /charges, json: {amount: 10.50}, repeatable: true, grace: 2s}, \
@@ -73,11 +68,7 @@ const CHARGED: &str = r#"{"id": "c?1", "secret": "unseen", "fee": {"amount": 0.1
 #[tokio::test]
 async fn http_steps_keep_their_rules() -> Result<()> {
     let mut rig = Rig::new().await?;
-    let plain = "{name: a, pivot: true, do: {transfer: {from: ledger-a/alice, to: ledger-b/bob, amount: 1}}}";
-    rig.start("plain", plain).await?;
-    assert_eq!(rig.format()?, 3);
     g16_every_try_has_the_same_key_and_an_undo_waits_for_the_grace_period(&rig).await?;
-    assert_eq!(rig.format()?, 4);
     g17_a_refusal_within_the_grace_period_is_not_final(&rig).await?;
     g16_202_is_completed_later_and_its_result_reaches_a_transaction(&rig).await?;
     g16_a_long_response_is_done_and_only_a_step_that_needs_its_end_is_stuck(&rig).await?;
@@ -85,7 +76,6 @@ async fn http_steps_keep_their_rules() -> Result<()> {
     g19_a_recovered_saga_does_not_take_silence_for_an_answer(&rig).await?;
     a_slow_service_delays_nobody_else(&rig).await?;
     g19_a_failure_does_not_compensate_past_a_step_that_may_have_run(&rig).await?;
-    a_server_without_the_new_calls_gets_no_http_step(&rig).await?;
     let unknown = rig.run(6, "start", &SHIP.replace("api", "apl")).await?;
     unknown.says(&["HTTP_SERVICE_UNKNOWN", "api, slow"])?;
     rig.api.has_nothing().await?;
@@ -342,20 +332,6 @@ async fn g19_a_restored_saga_sends_nothing_and_is_reported(rig: &mut Rig) -> Res
         .await?
         .prints(&["SAGA_STUCK", "order-7"])?;
     rig.api.has_nothing().await
-}
-
-/// A ledger answers the command's question as a coordinator of the first release does, with UNIMPLEMENTED.
-async fn a_server_without_the_new_calls_gets_no_http_step(rig: &Rig) -> Result<()> {
-    let (old, file) = (
-        rig.cluster.ledger_a.url(),
-        rig.cluster.directory().join("new.yaml"),
-    );
-    fs::write(&file, format!("steps: [{SHIP}]"))?;
-    for words in ["start", "recover --reason lost --yes"] {
-        let command = covenant(format!("saga {words} --endpoint {old}")).arg(&file);
-        command.exits(2).await?.says(&["upgrade the coordinator first"])?;
-    }
-    Ok(())
 }
 
 async fn a_slow_service_delays_nobody_else(rig: &Rig) -> Result<()> {

@@ -268,7 +268,7 @@ async fn each_order_is_charged_once_or_refunded_or_stuck_under_kills_takeovers_a
         Etcd::start(1, "").await?,
         [free_port()?, free_port()?, free_port()?],
     );
-    let plan = Plan::new()?.on_etcd(&etcd, 2)?.set("etcd.lease_ms", 600_000);
+    let plan = Plan::new()?.on_etcd(&etcd, 2)?.set("cluster.lease_ms", 600_000);
     let (addresses, faults) = (ports.each_ref().map(|port| port.0), Faults::default());
     let (mut proxies, mut services, mut settings) = (JoinSet::new(), Vec::new(), String::new());
     for ((name, address), at) in SERVICES.into_iter().zip(addresses).zip(0..) {

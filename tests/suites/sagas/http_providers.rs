@@ -56,7 +56,7 @@ async fn start(cluster: &Cluster, kind: Kind, suffix: &str) -> Result<(String, K
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_customer_pays_once_or_not_at_all_or_the_saga_is_stuck_and_says_why() -> Result<()> {
     let (etcd, listener) = (Etcd::start(1, "").await?, Listener::new().await?);
-    let plan = Plan::new()?.on_etcd(&etcd, 2)?.set("etcd.lease_ms", 5_000);
+    let plan = Plan::new()?.on_etcd(&etcd, 2)?.set("cluster.lease_ms", 5_000);
     let mock = Mock::start(plan.others.iter().chain([&plan.coordinator])).await?;
     let services = copy_example(plan.directory(), listener.address()?, TIMEOUT, GRACE)?;
     let (repair, time) = watch::channel(None);

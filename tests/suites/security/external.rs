@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use covenant_postgres::Connector;
+use covenant_postgres_login::Connector;
 use covenant_tests::collector::{Collector, caller};
 use covenant_tests::postgres::{Postgres, SETTINGS};
 use covenant_tests::prelude::*;

@@ -212,7 +212,7 @@ impl Pages {
 /// Converts a relay error to a failure with the matching exit code.
 pub(crate) fn failure(error: Error) -> Failure {
     match error {
-        Error::Again(why) => Failure::new(Exit::NeverSent, "NEVER_SENT", why),
+        Error::Again(why) | Error::Reset(why) => Failure::new(Exit::NeverSent, "NEVER_SENT", why),
         Error::Fatal { code, message } => Failure::new(Exit::WrongState, code, message),
         Error::Coordinator(error) => {
             let mut failure = Failure::from(error);
@@ -229,12 +229,13 @@ pub(crate) fn misconfigured(why: impl Into<String>) -> Failure {
     Failure::usage("CONFIG", why)
 }
 
-/// The text of the file that an option names, without a byte order mark and surrounding white space.
+/// A bundle of authorities is the largest such file.
+const MAX_TEXT_BYTES: usize = 16 << 20;
+
+/// The text of the file that an option names, without surrounding white space.
 pub(crate) fn read_text(option: &str, path: Option<&Path>) -> Result<Option<String>, Failure> {
     let Some(path) = path else { return Ok(None) };
     let bad = |why: &str| misconfigured(format!("{option} {}: {why}", path.display()));
-    let bytes = std::fs::read(path).map_err(|error| bad(&error.to_string()))?;
-    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| bad("it is not UTF-8 text (perhaps UTF-16); save it as UTF-8"))?;
-    Ok(Some(text.trim_start_matches('\u{feff}').trim().to_owned()))
+    let text = covenant_base::text_file::read(path, MAX_TEXT_BYTES).map_err(|why| bad(&why))?;
+    Ok(Some(text.trim().to_owned()))
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use covenant_base::text_file;
 use covenant_coordinator::HttpServices;
-use covenant_kit::text_file;
 
 use crate::exit::Failure;
 use crate::parse::visible;

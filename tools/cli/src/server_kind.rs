@@ -3,6 +3,7 @@
 //! It makes one coordinator call and one ledger call, and ignores the content of the answers. A server that answers
 //! neither may be another gRPC service, or another version of Covenant.
 
+use covenant_proto::TOO_OLD;
 use std::fmt;
 use std::time::Duration;
 
@@ -48,16 +49,6 @@ pub(crate) async fn at(endpoint: &str) -> ServerKind {
     ServerKind::Other
 }
 
-async fn lacks_feed(endpoint: &str) -> bool {
-    let asked = async {
-        Client::new(endpoint)?
-            .feed()
-            .get(Duration::from_millis(PROBE_TIMEOUT_MS))
-            .await
-    };
-    matches!(asked.await, Err(Error::WrongServer { .. }))
-}
-
 /// A refusal also shows that the server implements the call, except WRONG_ROLE, which either kind returns.
 fn is_answer<T>(answer: &Result<T, Error>) -> bool {
     answer.is_ok() || matches!(answer, Err(Error::Refused(refusal)) if refusal.reason != "WRONG_ROLE")
@@ -80,14 +71,11 @@ pub(crate) async fn named(mut failure: Failure) -> Failure {
         ServerKind::Coordinator if is_given("--participant-endpoint") => {
             "give the participant's address with --participant-endpoint http://HOST:PORT"
         }
-        ServerKind::Coordinator if lacks_feed(&endpoint).await => {
-            "it is too old for events, so upgrade it; or if a ledger is meant, give --ledger http://HOST:PORT"
-        }
         ServerKind::Coordinator => "give the ledger's address with --ledger http://HOST:PORT",
         ServerKind::Other => "correct --endpoint (a coordinator's) or --ledger (a ledger's)",
     };
     failure.message = format!(
-        "{endpoint} does not serve this command: {kind}; {way}. If the address is right, the server is too old: upgrade it"
+        "{endpoint} does not serve this command: {kind}; {way}. If the address is right, the server {TOO_OLD}"
     );
     failure
 }

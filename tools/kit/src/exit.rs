@@ -197,9 +197,9 @@ impl From<covenant_shop::Error> for Failure {
     }
 }
 
-impl From<covenant_postgres_server::Error> for Failure {
-    fn from(error: covenant_postgres_server::Error) -> Self {
-        if matches!(error, covenant_postgres_server::Error::NotInstalled(_)) {
+impl From<covenant_servers::postgres::Error> for Failure {
+    fn from(error: covenant_servers::postgres::Error) -> Self {
+        if matches!(error, covenant_servers::postgres::Error::NotInstalled(_)) {
             return Failure::new(Exit::WrongState, "NO_POSTGRES", error.to_string());
         }
         Failure::internal("POSTGRES", error.to_string())

@@ -4,28 +4,18 @@
 //! Each kind of value has one parser, and it is here. A value with two possible meanings is refused. An error gives the
 //! cause and the fix; the caller adds the value and where it came from.
 
-use std::collections::HashSet;
-use std::time::Duration;
+mod times;
 
-use covenant_client::{TraceContext, UnixMillis, unix_now, v1::Xid};
+use std::collections::HashSet;
+
+use covenant_client::{TraceContext, v1::Xid};
 use covenant_codec::{ids, trace};
 use covenant_ledger::{AccountName, Currency};
 use covenant_rules::{Incarnation, Lineage, Name, TransactionId};
-use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
+pub use times::{age_text, duration, duration_text, past_time, stored_time, time, time_text};
 
 /// The name of a ledger's clearing account, which balances a one-sided transfer.
 pub const CLEARING: &str = "@clearing";
-
-/// How far the clocks of two machines may differ before a time counts as being in the future.
-const MAX_CLOCK_SKEW_MS: u64 = 60_000;
-
-const YEAR_MS: u64 = 31_556_952_000;
-
-/// A time further ahead than this is from another calendar, or mistyped.
-const MAX_AHEAD_MS: u64 = 100 * YEAR_MS;
-
-/// The Buddhist calendar, which is used in Thailand, is ahead by this many years.
-const BUDDHIST_YEARS: u64 = 543;
 
 /// The most ids in one list: more than a participant can keep branches.
 pub const MAX_LISTED_IDS: usize = 500_000;
@@ -116,19 +106,16 @@ pub fn event_types(given: &[String]) -> Vec<String> {
 
 /// Reads transaction ids or XIDs, one per line. Blank lines and repeats are left out.
 pub fn id_lines(text: &str) -> Result<Vec<String>, String> {
-    let (text, mut seen, mut ids) = (text.replace("\r\n", "\n"), HashSet::new(), Vec::new());
-    for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
-        // Files that were joined have a byte order mark in the middle.
-        for id in line.split('\u{feff}').map(str::trim) {
-            if !id.is_empty() && seen.insert(id) {
-                let refused = |why| {
-                    format!(
-                        "line {number} ({:?}): {why}; give one id per line",
-                        format!("{id:.40}")
-                    )
-                };
-                ids.push(transaction_id(id).map_err(refused)?);
-            }
+    let (mut seen, mut ids) = (HashSet::new(), Vec::new());
+    for (number, id) in covenant_base::text_file::lines(text) {
+        if !id.is_empty() && seen.insert(id) {
+            let refused = |why| {
+                format!(
+                    "line {number} ({:?}): {why}; give one id per line",
+                    format!("{id:.40}")
+                )
+            };
+            ids.push(transaction_id(id).map_err(refused)?);
         }
         if ids.len() > MAX_LISTED_IDS {
             return Err(format!("it has more than {MAX_LISTED_IDS} ids; split it"));
@@ -261,101 +248,6 @@ pub fn listen_address(text: &str) -> Result<std::net::SocketAddr, String> {
     })
 }
 
-/// Reads `500ms`, `5s`, `1m 30s`, `12h` or `7d`; above 0. A day has 24 hours.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    if has_thousands_comma(ascii(text)?) {
-        return Err(
-            "the comma could separate thousands or decimals; write 3600s or 3.6s instead of 3,600s"
-                .to_owned(),
-        );
-    }
-    let with_days = |_| {
-        text.parse::<Span>()?
-            .to_duration(SpanRelativeTo::days_are_24_hours())
-    };
-    let signed = text.parse::<SignedDuration>().or_else(with_days).map_err(|_| {
-        "give a duration with its unit, for example 500ms, 5s, 10m, 12h, 7d or 1d12h".to_owned()
-    })?;
-    match Duration::try_from(signed) {
-        Ok(duration) if !duration.is_zero() => Ok(duration),
-        Ok(_) | Err(_) => Err("it must be above 0".to_owned()),
-    }
-}
-
-/// `1,5s` and `0,250s` can only have a decimal comma.
-fn has_thousands_comma(text: &str) -> bool {
-    text.match_indices(',').any(|(at, _)| {
-        let mut before = text[..at].bytes().rev().take_while(u8::is_ascii_digit);
-        let after = text[at + 1..].bytes().take_while(u8::is_ascii_digit);
-        after.count() == 3 && before.any(|digit| digit != b'0')
-    })
-}
-
-/// Reads an RFC 3339 time that a program wrote, however far ahead it is. Parts finer than a millisecond are cut.
-pub fn stored_time(text: &str) -> Result<UnixMillis, String> {
-    let why = "give an RFC 3339 time from 1970 on, with Z or an offset, for example 2026-11-30T12:00:00.000Z";
-    let timestamp: Timestamp = ascii(text)?.parse().map_err(|_| why.to_owned())?;
-    UnixMillis::try_from(timestamp.as_millisecond()).map_err(|_| why.to_owned())
-}
-
-/// Reads an RFC 3339 time that a server compares with its own clock. Only a year that cannot be right is refused here.
-pub fn time(text: &str) -> Result<UnixMillis, String> {
-    not_ahead(stored_time(text)?, unix_now(), MAX_AHEAD_MS)
-}
-
-/// Reads an RFC 3339 time that is not in the future, such as the start of a period to look at.
-pub fn past_time(text: &str) -> Result<UnixMillis, String> {
-    not_ahead(stored_time(text)?, unix_now(), MAX_CLOCK_SKEW_MS)
-}
-
-fn not_ahead(time: UnixMillis, now: UnixMillis, most_ms: u64) -> Result<UnixMillis, String> {
-    let ahead = time.saturating_sub(now);
-    if ahead <= most_ms {
-        return Ok(time);
-    }
-    let cause = if (ahead / YEAR_MS).abs_diff(BUDDHIST_YEARS) < 50 {
-        format!("if the year is from the Buddhist calendar, subtract {BUDDHIST_YEARS}")
-    } else if ahead <= 14 * 3_600_000 {
-        "Z means UTC, so give a local time its offset instead, such as +07:00".to_owned()
-    } else {
-        "check the year, and that the month comes before the day".to_owned()
-    };
-    Err(format!(
-        "it is in the future (this machine's clock says {}); {cause}",
-        time_text(now)
-    ))
-}
-
-/// Writes a time as [`time`] reads it, always with milliseconds.
-pub fn time_text(millis: UnixMillis) -> String {
-    let timestamp = i64::try_from(millis)
-        .ok()
-        .and_then(|millis| Timestamp::from_millisecond(millis).ok());
-    timestamp.map_or_else(|| format!("{millis} ms"), |timestamp| format!("{timestamp:.3}"))
-}
-
-/// Formats a duration as [`duration`] reads it, in the largest of s, ms and ns that gives a whole number.
-pub fn duration_text(duration: Duration) -> String {
-    let nanos = duration.as_nanos();
-    match (nanos % 1_000_000_000, nanos % 1_000_000) {
-        (0, _) => format!("{}s", nanos / 1_000_000_000),
-        (_, 0) => format!("{}ms", nanos / 1_000_000),
-        _ => format!("{nanos}ns"),
-    }
-}
-
-/// Writes how long ago something was, in its two largest units.
-pub fn age_text(millis: u64) -> String {
-    let (seconds, hours) = (millis / 1_000, millis / 3_600_000);
-    match (hours / 24, hours % 24, seconds / 60 % 60, seconds % 60) {
-        (0, 0, 0, 0) => format!("{millis}ms"),
-        (0, 0, 0, seconds) => format!("{seconds}s"),
-        (0, 0, minutes, seconds) => format!("{minutes}m{seconds}s"),
-        (0, hours, minutes, _) => format!("{hours}h{minutes}m"),
-        (days, hours, _, _) => format!("{days}d{hours}h"),
-    }
-}
-
 /// Writes an option with its value, so that a value that begins with a dash is not read as an option.
 pub fn option(name: &str, value: &str) -> String {
     let separator = if value.starts_with('-') { '=' } else { ' ' };
@@ -373,6 +265,7 @@ pub fn quoted(word: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::times::{MAX_CLOCK_SKEW_MS, not_ahead};
     use super::*;
 
     const XID: &str = "018f3c5e-7b1a-7cc3-98c4-dc0c0c07398f/3.00000000000000ff/17";

@@ -175,18 +175,6 @@ impl Table {
     }
 }
 
-/// A field of CSV that a spreadsheet takes as text.
-pub fn csv_cell(text: &str) -> String {
-    // A spreadsheet would run such a text as a formula. Its own apostrophe gets one too, so that one can be removed.
-    let is_formula =
-        text.trim_start().starts_with(['=', '+', '-', '@']) || text.starts_with(['\'', '\t', '\r']);
-    let text = format!("{}{text}", if is_formula { "'" } else { "" });
-    match text.contains([',', ';', '"', '\t', '\r', '\n']) {
-        true => format!("\"{}\"", text.replace('"', "\"\"")),
-        false => text,
-    }
-}
-
 /// An empty cell is shown as a dash.
 fn shown(cell: &str) -> String {
     if cell.is_empty() {
@@ -200,19 +188,6 @@ fn shown(cell: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_key_stays_one_cell_of_text() {
-        for (key, written) in [
-            ("order 1", "order 1"),
-            ("a,\"b\"\n", "\"a,\"\"b\"\"\n\""),
-            ("=1+1", "'=1+1"),
-            (" @x", "' @x"),
-            ("'a", "''a"),
-        ] {
-            assert_eq!(csv_cell(key), written);
-        }
-    }
 
     #[test]
     fn one_long_cell_does_not_widen_the_other_rows() {

@@ -16,9 +16,9 @@ use covenant_journal::Journal;
 use covenant_kit::exit::Failure;
 use covenant_kit::object::Object;
 use covenant_kit::table::Table;
-use covenant_postgres_server::Installed;
 use covenant_proto::log::v1::CoordinatorRecordKind::{Commit, End};
 use covenant_proto::log::v1::LedgerRecordKind::{Committed, Prepared};
+use covenant_servers::postgres::Installed;
 use serde::Serialize;
 
 use crate::baseline::{Job, LogKind, Sizes};

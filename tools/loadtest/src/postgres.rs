@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use covenant_kit::exit::Failure;
 use covenant_kit::temp_dir;
-use covenant_postgres_server::{Installed, Server};
+use covenant_servers::postgres::{Installed, Server};
 use tokio::task::JoinSet;
 use tokio_postgres::{Client, Error, NoTls};
 

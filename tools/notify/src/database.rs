@@ -6,7 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use covenant_client::UnixMillis;
 use covenant_kit::exit::{Exit, Failure};
 use covenant_outbox::{postgres, sqlite};
-use covenant_postgres::{ANSWER_TIMEOUT_MS, Check, Connector, LOCK_TIMEOUT_MS, Purpose, SessionLock};
+use covenant_postgres::{ANSWER_TIMEOUT_MS, Check, LOCK_TIMEOUT_MS, Purpose, SessionLock};
+use covenant_postgres_login::Connector;
 use rusqlite::OpenFlags;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -131,9 +132,14 @@ impl Database {
     }
 
     async fn open_postgres(url: &str, sending: Option<&Sending>) -> Result<Self, Error> {
-        let connector = Connector::new(url)?;
+        let connector = Connector::new(url).map_err(covenant_postgres::Error::from)?;
         let Some(Sending { check, lock }) = sending else {
-            return Ok(Self::Postgres(connector.connect().await?));
+            return Ok(Self::Postgres(
+                connector
+                    .connect()
+                    .await
+                    .map_err(covenant_postgres::Error::from)?,
+            ));
         };
         let db = check.connect(&connector).await?;
         // Messages are claimed on this same connection, so a process that has lost the lock claims none.

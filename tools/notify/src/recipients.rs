@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use covenant_kit::{parse, text_file};
+use covenant_base::text_file;
+use covenant_kit::parse;
 use csv::StringRecord;
 use serde::Serialize;
 

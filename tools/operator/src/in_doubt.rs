@@ -25,8 +25,6 @@ pub struct Page {
     pub transactions: Vec<View>,
     /// The branches that the log cannot decide.
     pub undecidable: Vec<UndecidableBranch>,
-    /// The coordinator is too old to list those. It only counts them, in the need UNDECIDABLE.
-    pub is_partial: bool,
     /// Empty on the last page.
     pub next_page_token: String,
 }
@@ -59,15 +57,7 @@ pub async fn page(
         page_token: token.unwrap_or_default().to_owned(),
         participant: request.participant.clone(),
     };
-    let found = match client.operators().undecidable(&asked, READ_TIMEOUT).await {
-        Err(Error::WrongServer { .. }) => {
-            return Ok(Page {
-                is_partial: true,
-                ..page
-            });
-        }
-        found => found?,
-    };
+    let found = client.operators().undecidable(&asked, READ_TIMEOUT).await?;
     if room == 0 && !found.branches.is_empty() {
         AFTER_TRANSACTIONS.clone_into(&mut page.next_page_token);
         return Ok(page);

@@ -18,10 +18,6 @@ use crate::search;
 /// How long an admin command is retried.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The former name of [`COMMAND_TIMEOUT`].
-#[deprecated(note = "use `COMMAND_TIMEOUT`")]
-pub const PATIENCE: Duration = COMMAND_TIMEOUT;
-
 /// The default rate of an admin command for many transactions, in transactions per second.
 pub const PACE: u32 = 100;
 

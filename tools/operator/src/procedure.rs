@@ -7,7 +7,7 @@ use covenant_client::v1::{DatabaseBranch, DatabaseBranchState as State, GetStatu
 use covenant_client::{Client, Error};
 use covenant_kit::READ_TIMEOUT;
 use covenant_kit::parse::quoted;
-use covenant_proto::sentences::Outage;
+use covenant_proto::v1::Outage;
 use serde::Serialize;
 
 use crate::branches::Action;
@@ -82,7 +82,7 @@ pub async fn next_step(
         .any(Option::is_some);
     if need("FENCES_WAIT").is_some() || has_loss && need("DATABASE_UNAVAILABLE").is_some() {
         let is_other_copy =
-            |one: &&Need| one.code == "DATABASE_UNAVAILABLE" && Outage::of(one) == Outage::OtherCopy;
+            |one: &&Need| one.code == "DATABASE_UNAVAILABLE" && one.outage() == Outage::OtherCopy;
         return match status.needs.iter().find(is_other_copy) {
             Some(need) => retire(need),
             None => step(BRING_BACK, &["status"]),

@@ -34,10 +34,7 @@ pub async fn transactions(
     let mut found = TransactionPage::default();
     loop {
         request.page_size = size - u32::try_from(found.transactions.len()).unwrap_or(size);
-        let mut more = client.search(&request, READ_TIMEOUT).await?;
-        // An older coordinator ignores this filter.
-        more.transactions
-            .retain(|one| one.transaction_id.contains(&request.id_contains));
+        let more = client.search(&request, READ_TIMEOUT).await?;
         found.transactions.extend(more.transactions);
         found.next_page_token = more.next_page_token;
         let is_full = found.transactions.len() >= size as usize;

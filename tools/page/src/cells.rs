@@ -5,7 +5,6 @@ use covenant_notify::amount_text;
 use covenant_operator::databases::is_sql_id;
 use covenant_operator::states;
 use covenant_operator::view::database::NEVER_TOUCHED;
-use covenant_proto::sentences::is_about_saga;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -106,7 +105,7 @@ fn value(of: &str, column: &Column, item: &Value) -> Line {
             return state(of, &cell(&value["state"]), value).and(Piece::Id(id, to.unwrap_or_default()));
         }
         (_, "holds") => return holds(value),
-        ("audit", "transaction_id") if is_about_saga(&cell(&item["order"])) => id("/saga"),
+        ("audit of a saga", "transaction_id") => id("/saga"),
         ("difference", "transaction_id") if cell(&item["kind"]).starts_with("SAGA_") => id("/saga"),
         ("loss", "transaction_id") if !is_sql_id(&text) => Piece::Id(text, String::new()),
         (_, "transaction_id") => id("/transaction"),

@@ -8,6 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use covenant_base::text_file;
 use covenant_net::Role;
 use serde::{Deserialize, Serialize};
 
@@ -86,8 +87,7 @@ impl Record {
                 (true, true) | (false, false) => {}
             }
         }
-        let lines = before.trim_start_matches('\u{feff}').lines();
-        let kept = lines.filter(|line| !line.contains(COMMENT));
+        let kept = before.lines().filter(|line| !line.contains(COMMENT));
         text.extend(kept.flat_map(|line| [line, "\n"]));
         Ok(text)
     }
@@ -95,7 +95,11 @@ impl Record {
     /// Writes all files. Errors in identities' directories are only collected, so that none blocks a revocation.
     fn publish(&mut self, root: &Path) -> Result<Vec<Error>, Error> {
         let path = root.join("access");
-        let access = match fs::read_to_string(&path) {
+        let access = match fs::read(&path).and_then(|bytes| {
+            Ok(text_file::decode(&bytes)
+                .map_err(std::io::Error::other)?
+                .into_owned())
+        }) {
             Err(error) if error.kind() == ErrorKind::NotFound => self.access("")?,
             before => self.access(&before.map_err(at(&path))?)?,
         };
@@ -211,7 +215,7 @@ fn lock(root: &Path) -> Result<File, Error> {
         }
     }
     let why = format!("another command has held the lock for {LOCK_TIMEOUT:?}");
-    Err(Error::File(path, io::Error::other(why)))
+    Err(Error::File(path, std::io::Error::other(why)))
 }
 
 /// Replaces those of the files (name, text, mode) that differ. The renames come last, so a key and its certificate change

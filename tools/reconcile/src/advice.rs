@@ -1,24 +1,32 @@
-//! Reads the kind of a line that a difference proposes. The lines are released as plain texts, for operators to paste.
+//! Describes the commands that a difference proposes. Each is shown as one line, for operators to paste.
 
-/// What one line of [`Difference::next`](crate::Difference::next) proposes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Advice<'a> {
+use std::fmt;
+
+use serde::{Serialize, Serializer};
+
+/// One of [`Difference::next`](crate::Difference::next).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Advice {
     /// A correcting transfer, with the arguments that follow `covenant transfer`.
-    Transfer(&'a str),
-    /// A command about a heuristic decision.
-    Heuristic,
-    /// Anything else.
-    Other,
+    Transfer(String),
+    /// A command about a heuristic decision, with the arguments that follow `covenant heuristic`.
+    Heuristic(String),
+    /// Any other whole line.
+    Other(String),
 }
 
-impl<'a> Advice<'a> {
-    /// Reads a line.
-    #[must_use]
-    pub fn of(line: &'a str) -> Self {
-        match line.strip_prefix("covenant transfer ") {
-            Some(arguments) => Self::Transfer(arguments),
-            None if line.starts_with("covenant heuristic") => Self::Heuristic,
-            None => Self::Other,
+impl fmt::Display for Advice {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Transfer(arguments) => write!(to, "covenant transfer {arguments}"),
+            Self::Heuristic(arguments) => write!(to, "covenant heuristic {arguments}"),
+            Self::Other(line) => to.write_str(line),
         }
+    }
+}
+
+impl Serialize for Advice {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(self)
     }
 }

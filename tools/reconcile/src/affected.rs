@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use covenant_client::from_timestamp;
 use covenant_client::v1::{DatabaseBranch, DatabaseBranchState as State, Loss};
+use covenant_kit::csv::{self, Cell};
 use covenant_kit::parse::time_text;
-use covenant_kit::table::{Column, column, csv_cell};
+use covenant_kit::table::{Column, column};
 use covenant_operator::databases::evidence::Evidence;
 use prost_types::Timestamp;
 use serde::Serialize;
@@ -87,7 +88,7 @@ pub(crate) fn csv(all: &[Affected]) -> String {
         let [key, time, until] =
             [&one.key, &one.time, &one.until].map(|text| text.as_deref().unwrap_or_default());
         let (has, lacks) = (names(&one.has), names(&one.lacks));
-        let cells = [
+        [
             &*one.transaction_id,
             one.state,
             key,
@@ -96,9 +97,20 @@ pub(crate) fn csv(all: &[Affected]) -> String {
             &lacks,
             until,
             &one.detail,
-        ];
-        cells.map(csv_cell).join(",") + "\r\n"
+        ]
+        .map(str::to_owned)
     };
-    let header = Vec::from_iter(AFFECTED.iter().map(|column| column.key)).join(",");
-    header + "\r\n" + &String::from_iter(all.iter().map(line))
+    let lines = Vec::from_iter(all.iter().map(line));
+    let header = AFFECTED.iter().map(|column| Cell::Text(column.key)).collect();
+    let rows = lines.iter().map(|line| {
+        let cells = line.iter().map(|text| {
+            if text.is_empty() {
+                Cell::Null
+            } else {
+                Cell::Text(text)
+            }
+        });
+        cells.collect()
+    });
+    csv::write(std::iter::once(header).chain(rows))
 }

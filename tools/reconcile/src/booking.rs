@@ -3,10 +3,11 @@
 use covenant_kit::parse::{CLEARING, option, quoted};
 use covenant_proto::ledger::v1::{Direction, Leg};
 
+use crate::Advice;
 use crate::legs::leg_text;
 
 /// The command that books these legs at one ledger: a transfer if that can do it.
-pub(crate) fn booking(ledger: &str, wanted: &[Leg], id: &str, endpoint: &str) -> String {
+pub(crate) fn booking(ledger: &str, wanted: &[Leg], id: &str, endpoint: &str) -> Advice {
     let is = |leg: &Leg, direction| leg.direction() == direction;
     let (from, to, leg) = match wanted {
         [up] if is(up, Direction::Credit) => (CLEARING, &*up.account, up),
@@ -23,7 +24,10 @@ pub(crate) fn booking(ledger: &str, wanted: &[Leg], id: &str, endpoint: &str) ->
                 .iter()
                 .map(|leg| format!(" --leg {}", quoted(&leg_text(leg))));
             let (ledger, legs) = (option("--participant", ledger), String::from_iter(legs));
-            return format!("covenant correct {ledger}{legs} --id {}{endpoint}", quoted(id));
+            return Advice::Other(format!(
+                "covenant correct {ledger}{legs} --id {}{endpoint}",
+                quoted(id)
+            ));
         }
     };
     let money = format!("--amount {} --currency {}", leg.amount, leg.currency);
@@ -31,11 +35,11 @@ pub(crate) fn booking(ledger: &str, wanted: &[Leg], id: &str, endpoint: &str) ->
 }
 
 /// The command line of a transfer within one ledger.
-pub(crate) fn command(ledger: &str, from: &str, to: &str, money: &str, id: &str, endpoint: &str) -> String {
-    format!(
-        "covenant transfer {} {} {money} --id {}{endpoint}",
+pub(crate) fn command(ledger: &str, from: &str, to: &str, money: &str, id: &str, endpoint: &str) -> Advice {
+    Advice::Transfer(format!(
+        "{} {} {money} --id {}{endpoint}",
         option("--from", &format!("{ledger}/{from}")),
         option("--to", &format!("{ledger}/{to}")),
         quoted(id),
-    )
+    ))
 }

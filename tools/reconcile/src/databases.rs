@@ -17,6 +17,7 @@ use covenant_operator::databases::evidence::Evidence;
 use covenant_operator::view::database::is_resource;
 use covenant_rules::is_branch_list;
 
+use crate::Advice;
 use crate::affected;
 use crate::difference::Difference;
 use crate::judge::CLOCKS_MS;
@@ -94,10 +95,10 @@ impl Databases {
             let mut found = Vec::from_iter(own.filter_map(|need| replaced(one, &need.code)));
             found.extend(unavailable(one));
             for mut difference in found {
-                difference.next = vec![format!(
+                difference.next = vec![Advice::Other(format!(
                     "covenant participant show{endpoint} -- {}",
                     quoted(&one.name)
-                )];
+                ))];
                 all.found.push(difference);
             }
         }
@@ -113,7 +114,7 @@ impl Databases {
                      correct them with your own SQL, and then forget the heuristic"
                 );
                 let mut difference = Difference::new(kind, Some(name), id, one.xid, detail);
-                difference.next = vec![format!("covenant heuristic list{endpoint}")];
+                difference.next = vec![Advice::Heuristic(format!("list{endpoint}"))];
                 all.found.push(difference);
             }
         }
@@ -150,7 +151,9 @@ impl Databases {
                 true => Difference::new("LOG_REPLACED", None, "", None, replaced.to_owned()),
                 false => Difference::new(LOST, Some(name), "", None, detail),
             };
-            difference.next = vec![format!("covenant reconcile settle{endpoint} --help")];
+            difference.next = vec![Advice::Other(format!(
+                "covenant reconcile settle{endpoint} --help"
+            ))];
             self.found.push(difference);
             if !name.is_empty() && !self.names.contains(name) {
                 self.names.push(name.clone());
@@ -307,9 +310,9 @@ fn finding(branch: &DatabaseBranch, endpoint: &str) -> Option<Difference> {
     };
     let (name, id) = (&branch.database, &branch.transaction_id);
     let mut one = Difference::new(kind, Some(name), id, None, format!("a branch in {name} {what}"));
-    one.next = vec![match id.is_empty() {
+    one.next = vec![Advice::Other(match id.is_empty() {
         true => format!("covenant branch list {}{endpoint}", option("--database", name)),
         false => format!("covenant tx show{endpoint} -- {}", quoted(id)),
-    }];
+    })];
     Some(one)
 }

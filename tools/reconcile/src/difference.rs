@@ -8,6 +8,7 @@ use covenant_proto::ledger::v1::{Direction, Effect, Leg, Movement};
 use prost_types::Timestamp;
 use serde::Serialize;
 
+use crate::Advice;
 use crate::booking::{booking, command};
 use crate::id::{ALL_LEDGERS, correction};
 use crate::judge::net_amounts;
@@ -69,7 +70,7 @@ pub struct Difference {
     #[serde(skip)]
     pub(crate) ids_used: u32,
     /// The commands to run, in this order.
-    pub next: Vec<String>,
+    pub next: Vec<Advice>,
     /// What the correction books; empty unless it is known in full and can run now.
     pub(crate) legs: Vec<String>,
 }
@@ -80,8 +81,11 @@ fn other_side(done: &[Movement]) -> Vec<Leg> {
     legs::of_sums(sums.map(|(currency, sum)| ((ACCOUNT.to_owned(), currency), -sum)))
 }
 
-fn look_at_holds(url: &str) -> String {
-    format!("covenant in-doubt --participant-endpoint {}", quoted(url))
+fn look_at_holds(url: &str) -> Advice {
+    Advice::Other(format!(
+        "covenant in-doubt --participant-endpoint {}",
+        quoted(url)
+    ))
 }
 
 impl Difference {
@@ -352,7 +356,7 @@ impl Difference {
         ));
         let entries = |leg: &Leg| {
             let (ledger, account) = (option("--ledger", ledger?), option("--account", &leg.account));
-            Some(format!("covenant entries {ledger} {account}"))
+            Some(Advice::Other(format!("covenant entries {ledger} {account}")))
         };
         let legs = self.wanted.as_ref().unwrap_or(&self.amounts);
         self.next.extend(legs.iter().filter_map(entries));
@@ -378,10 +382,10 @@ impl Difference {
                 None => "settled manually".to_owned(),
             });
             let forget = format!(
-                "covenant heuristic forget {xid} --participant {} --reason {reason}{endpoint}",
+                "forget {xid} --participant {} --reason {reason}{endpoint}",
                 quoted(participant)
             );
-            self.next.push(forget);
+            self.next.push(Advice::Heuristic(forget));
         }
     }
 }

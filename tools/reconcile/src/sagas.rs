@@ -10,18 +10,16 @@ use covenant_kit::READ_TIMEOUT;
 use covenant_kit::parse::quoted;
 use covenant_kit::progress::Progress;
 
+use crate::Advice;
 use crate::difference::Difference;
 use crate::scan::{MAX_DIFFERENCES, Report, known};
 
 /// Adds all retained sagas to the report. `endpoint` is the `--endpoint` option for the commands that it proposes.
-/// A coordinator that has no sagas, or is too old to have any, leaves the report as it is.
+/// A coordinator that has no sagas leaves the report as it is.
 pub async fn reconcile_sagas(client: &Client, endpoint: &str, report: &mut Report) -> Result<(), Error> {
     let (mut request, progress) = (ListSagasRequest::default(), Progress::default());
     while !report.is_cut {
-        let page = match client.sagas().list(&request, READ_TIMEOUT).await {
-            Err(Error::WrongServer { .. }) => break,
-            page => page?,
-        };
+        let page = client.sagas().list(&request, READ_TIMEOUT).await?;
         let ids = page.sagas.iter().flat_map(transactions).map(|run| run.id.clone());
         let mut outcomes = known(&client.operators(), ids).await?.into_iter();
         for saga in &page.sagas {
@@ -44,10 +42,10 @@ pub async fn reconcile_sagas(client: &Client, endpoint: &str, report: &mut Repor
                     |old: &Difference| (old.kind, &old.transaction_id) == (one.kind, &one.transaction_id);
                 if !report.differences.iter().any(is_same) {
                     let dashes = if saga.saga_id.starts_with('-') { " --" } else { "" };
-                    one.next = vec![format!(
+                    one.next = vec![Advice::Other(format!(
                         "covenant saga get{endpoint}{dashes} {}",
                         quoted(&saga.saga_id)
-                    )];
+                    ))];
                     report.differences.push(one);
                 }
             }

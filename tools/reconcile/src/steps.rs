@@ -38,11 +38,10 @@ pub(crate) struct Known {
 }
 
 impl Known {
-    /// `None` if the coordinator does not know this saga, or is too old to have any.
+    /// `None` if the coordinator does not know this saga.
     pub(crate) async fn get(client: &Client, saga_id: &str) -> Result<Option<Self>, Error> {
         match client.sagas().get(saga_id, READ_TIMEOUT).await {
             Ok((saga, definition)) => Ok(Some(Self { saga, definition })),
-            Err(Error::WrongServer { .. }) => Ok(None),
             // An id that is too long for a saga is refused as invalid.
             Err(Error::Refused(refusal))
                 if matches!(refusal.kind, RefusalKind::NotFound | RefusalKind::InvalidArgument) =>

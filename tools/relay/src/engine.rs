@@ -42,7 +42,7 @@ pub async fn run(
         while !stopped.is_cancelled() {
             match relay.round(&mut source).await {
                 Ok(()) => retries = Retries::default(),
-                Err(Error::Again(why)) if why.starts_with("CONSUMER_RESET") => tracing::info!("{why}"),
+                Err(Error::Reset(why)) => tracing::info!("{why}"),
                 Err(Error::Again(why)) => {
                     relay.report_stall(Some(why));
                     stopped.run_until_cancelled(sleep(retries.pause())).await;
@@ -136,7 +136,9 @@ impl<S: Sink> Relay<'_, S> {
                 && answered.run_until_cancelled(sleep(POLL)).await.is_some()
             {
                 match letters.serve(&self.delivery, &halt).await {
-                    Err(Error::Again(why)) => tracing::warn!(why, "the dead letters cannot be reached"),
+                    Err(Error::Again(why) | Error::Reset(why)) => {
+                        tracing::warn!(why, "the dead letters cannot be reached")
+                    }
                     result => result.inspect_err(|_| halt.cancel())?,
                 }
             }

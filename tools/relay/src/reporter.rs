@@ -5,7 +5,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use covenant_client::Error::{Refused, WrongServer};
+use covenant_client::Error::Refused;
 use covenant_client::Feed;
 use covenant_proto::v1::ReportDeliveryRequest;
 use tokio::time::{sleep, timeout};
@@ -43,7 +43,6 @@ impl Reporter {
         loop {
             let sent = self.send(problem(), false, PERIOD).await;
             let refusal = sent.err().filter(|error| match error {
-                WrongServer { .. } => true,
                 Refused(refusal) => !refusal.is_transient() && !refusal.is_unauthenticated(),
                 _ => false,
             });

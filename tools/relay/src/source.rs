@@ -15,6 +15,9 @@ pub enum Error {
     /// The relay logs it, pauses, and calls [`Source::next`] again.
     #[error("{0}")]
     Again(String),
+    /// An operator has moved the consumer. The relay calls [`Source::next`] again at once.
+    #[error("{0}")]
+    Reset(String),
     /// The relay ends: an operator must act.
     #[error("{message}")]
     Fatal {
@@ -33,6 +36,7 @@ impl From<covenant_client::Error> for Error {
         use covenant_client::Error::{NeverSent, Refused, Unanswered};
         match &error {
             NeverSent { .. } | Unanswered { .. } => Self::Again(error.to_string()),
+            Refused(refusal) if refusal.reason == "CONSUMER_RESET" => Self::Reset(error.to_string()),
             Refused(refusal) if refusal.is_transient() || refusal.reason == "SUBSCRIPTION_ENDED" => {
                 Self::Again(error.to_string())
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use covenant_outbound::{Signer, cause, client_for, header_text, retry_after};
+use covenant_net::outbound::{Signer, cause, client_for, header_text, retry_after};
 use covenant_proto::v1::CommittedEvent;
 use reqwest::{Client, Response, Url};
 

@@ -147,9 +147,7 @@ fn refusal(status: &Status) -> Option<Exit> {
 
 fn failed(status: Status) -> Failure {
     let why = match status.code() {
-        Code::Unimplemented => {
-            "this server offers no backups: stop an older Covenant and give --data-dir; back up a database with its own tools"
-        }
+        Code::Unimplemented => "this server offers no backups: back up a database with its own tools",
         _ => status.message(),
     };
     let exit = refusal(&status).unwrap_or(Exit::Unknown);

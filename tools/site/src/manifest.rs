@@ -4,11 +4,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use covenant_base::text_file;
 use covenant_database::snapshot::{Contents, Server};
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::progress::mebibytes;
 use covenant_kit::table::{Table, column};
-use covenant_kit::text_file;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest, Sha256};

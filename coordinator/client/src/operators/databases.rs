@@ -17,8 +17,8 @@ use crate::{Error, MAX_RESPONSE_BYTES, RefusalKind};
 impl Operators {
     /// The databases whose agents have reported since the coordinator's start, sorted by name.
     ///
-    /// The list is empty if the coordinator is too old to have databases, or if the caller's role may not list them.
-    /// [`Operators::list_databases`] returns those cases as errors.
+    /// The list is empty if the caller's role may not list them.
+    /// [`Operators::list_databases`] returns that as an error.
     pub async fn databases(&self, timeout: Duration) -> Result<Vec<Database>, Error> {
         or_none(self.list_databases(timeout).await)
     }
@@ -93,7 +93,6 @@ impl Operators {
 /// Turns "no such service" and "not for this role" into an empty answer.
 pub(super) fn or_none<T: Default>(answer: Result<T, Error>) -> Result<T, Error> {
     match answer {
-        Err(Error::WrongServer { .. }) => Ok(T::default()),
         Err(Error::Refused(refusal)) if refusal.kind == RefusalKind::Other(Code::PermissionDenied) => {
             Ok(T::default())
         }

@@ -11,9 +11,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use tokio::runtime::Handle;
 
-use crate::etcd::Etcd;
-use crate::postgres::Postgres;
-use crate::store::{self, Fold, Request};
+use crate::store::{self, Fold, Request, Store};
 use crate::{Error, Identities, Settings};
 pub(crate) use state::{
     Closure, Cursor, DoubtedEnd, Folded, Owner, Presence, State, Unchecked, WENT_BACK, json, moved_to,
@@ -22,11 +20,6 @@ use state::{DATABASES, Start, UNFINISHED};
 
 /// How much of the log one read asks for.
 pub(crate) const READ_BYTES: u64 = 1 << 20;
-
-pub(crate) enum Store {
-    Etcd(Etcd),
-    Postgres(Postgres),
-}
 
 pub(crate) struct Log {
     pub(crate) runtime: &'static Handle,
@@ -114,32 +107,12 @@ impl Request {
 impl Log {
     pub(crate) fn new(settings: &Settings) -> Result<Self, Error> {
         let runtime = store::runtime()?;
-        let (url, store) = match settings.is_postgres() {
-            true => Postgres::new(settings, runtime).map(|it| (it.shown(), Store::Postgres(it)))?,
-            false => (settings.url.clone(), Store::Etcd(Etcd::new(settings, runtime)?)),
-        };
+        let (store, url) = Store::new(settings, runtime)?;
         Ok(Self { runtime, store, url })
     }
 
-    pub(crate) fn etcd(&self) -> Option<&Etcd> {
-        match &self.store {
-            Store::Etcd(etcd) => Some(etcd),
-            Store::Postgres(_) => None,
-        }
-    }
-
-    pub(crate) fn postgres(&self) -> Option<&Postgres> {
-        match &self.store {
-            Store::Etcd(_) => None,
-            Store::Postgres(postgres) => Some(postgres),
-        }
-    }
-
     async fn run(&self, request: Request) -> Result<State, Error> {
-        match &self.store {
-            Store::Etcd(etcd) => etcd.run(request).await?.try_into(),
-            Store::Postgres(postgres) => postgres.run(request).await?.try_into(),
-        }
+        self.store.run(request).await?.try_into()
     }
 
     /// The state alone.
@@ -150,9 +123,9 @@ impl Log {
     /// H6: the state, for the check before each call. A PostgreSQL that was replaced still answers reads, but no
     /// synchronous standby confirms its writes.
     pub(crate) async fn confirmed_state(&self) -> Result<State, Error> {
-        match self.store {
-            Store::Etcd(_) => self.state().await,
-            Store::Postgres(_) => self.read_by_writing().await,
+        match self.store.can_go_back() {
+            false => self.state().await,
+            true => self.read_by_writing().await,
         }
     }
 
@@ -172,14 +145,6 @@ impl Log {
             ..Request::default()
         };
         self.run(request).await
-    }
-
-    /// Fails if the store would refuse our largest request, or could lose it.
-    pub(crate) async fn check_settings(&self) -> Result<(), Error> {
-        match &self.store {
-            Store::Etcd(etcd) => etcd.check_limits().await,
-            Store::Postgres(postgres) => postgres.check_settings().await,
-        }
     }
 
     /// Makes an empty log, unless there is one.
@@ -245,7 +210,7 @@ impl Log {
     /// The least time for which an idle owner has not renewed its pulse; `None` if it has none.
     pub(crate) async fn pulse_silence(&self, state: &State) -> Result<Option<Duration>, Error> {
         match state.owner_pulse() {
-            Some(pulse) => pulse.silence(self.etcd()).await,
+            Some(pulse) => self.store.silence(pulse).await,
             None => Ok(None),
         }
     }

@@ -22,8 +22,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::pulse::Pulse;
-use crate::store::{Answer, Change, Place};
+use crate::store::{Answer, Change, Place, Pulse};
 use crate::{Databases, Error, Identities};
 
 /// Why a log is closed. The store has only a sentence for operators, which requests and other versions compare. So these
@@ -99,7 +98,7 @@ pub(crate) struct Owner {
     pub(crate) lease_ms: u64,
     /// Set once the owner has released the log: the successor's address, or empty for any member.
     pub(crate) released_to: Option<String>,
-    /// Where it took the log. On etcd the field is absent, as older versions expect.
+    /// Where it took the log. On etcd the field is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) place: Option<Place>,
 }
@@ -120,13 +119,13 @@ pub(crate) struct Presence {
     /// A sentence about its certificate's expiry, if that is soon.
     #[serde(default)]
     pub(crate) expiry: Option<String>,
-    /// False for a version that would take an idle coordinator for a dead one.
+    /// Always true. Without it, 0.1.6 would write every heartbeat.
     #[serde(default)]
     pub(crate) reads_pulses: bool,
     /// It rewrites this key only when something changes, and renews the [`Pulse`] of its process instead.
     #[serde(default)]
     pub(crate) is_idle: bool,
-    /// False for a version that would lose the log to a mistaken doubt, and with `wait_for_lease`.
+    /// False with `wait_for_lease`.
     #[serde(default)]
     pub(crate) answers_doubts: bool,
     /// `None` if it does not test its databases.

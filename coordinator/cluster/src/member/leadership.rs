@@ -22,8 +22,8 @@ const MAX_PENDING_BYTES: usize = 512 * 1024;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-const TOO_FEW_COPIES: &str = "etcd holds eight times etcd.keep_bytes of the log, because fewer than \
-     etcd.copies coordinators have it on their disks. New work is refused. Start a standby, or lower etcd.copies";
+const TOO_FEW_COPIES: &str = "etcd holds eight times cluster.keep_bytes of the log, because fewer than \
+     cluster.copies coordinators have it on their disks. New work is refused. Start a standby, or lower cluster.copies";
 
 /// One period of owning the log. Once it has ended, it never resumes.
 ///
@@ -362,14 +362,6 @@ impl Image for Tenure {
 
     fn scan_back(&self, space: Space, to: &Key) -> Scan {
         without_position(space, self.member.replica.image.scan_back(space, to))
-    }
-
-    fn has_feed(&self) -> bool {
-        self.format() >= covenant_journal::FORMAT_WITH_FEED
-    }
-
-    fn mark_feed(&self) -> Result<(), ImageError> {
-        self.raise_format(covenant_journal::FORMAT_WITH_FEED)
     }
 
     fn format(&self) -> u32 {

@@ -13,7 +13,7 @@ use covenant_proto::v1::{ClusterMember, ClusterView, LackedDatabase, MemberRole}
 
 use crate::log::{Log, Owner, Presence};
 use crate::settings::given;
-use crate::space::Space;
+use crate::store::Space;
 use crate::view::View;
 use crate::witness::Witness;
 use crate::{Databases, Error, Replica, Settings, lock};
@@ -150,7 +150,7 @@ impl Member {
     }
 
     /// The code and message of each problem with the store, such as its size.
-    pub fn etcd_problems(&self) -> Vec<(&'static str, String)> {
+    pub fn store_problems(&self) -> Vec<(&'static str, String)> {
         let own = lock(&self.presence).clone();
         let (mut problems, view) = (lock(&self.store_problems).clone(), lock(&self.view));
         for one in view
@@ -309,7 +309,7 @@ impl About {
     /// The URL at which clients and the other members reach this one.
     ///
     /// # Errors
-    /// [`Error::Settings`], if `etcd.advertise` is wrong or missing.
+    /// [`Error::Settings`], if `cluster.advertise` is wrong or missing.
     pub fn address(&self, settings: &Settings) -> Result<String, Error> {
         address(settings, self)
     }
@@ -335,7 +335,7 @@ fn address(settings: &Settings, about: &About) -> Result<String, Error> {
     };
     if address.contains([',', '@']) || !address.parse().is_ok_and(is_url) {
         return Err(Error::Settings(format!(
-            "etcd.advertise is not one URL with a port; {way}"
+            "cluster.advertise is not one URL with a port; {way}"
         )));
     }
     Ok(address.trim_end_matches('/').to_owned())

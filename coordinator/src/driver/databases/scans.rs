@@ -11,8 +11,8 @@ use tonic::{Code, Status};
 
 use crate::clock::{timestamp, unix_millis};
 use crate::databases::{
-    Database, DatabaseBranch, ListedBranch, MAX_REPORTED_BRANCHES, Report, Resource, SCAN_FAILED,
-    ScanResourceResponse, State, heuristic_of, is_prepared,
+    Database, DatabaseBranch, ListedBranch, MAX_REPORTED_BRANCHES, Report, Resource, ScanResourceResponse,
+    State, heuristic_of, is_prepared,
 };
 use crate::driver::{Driver, Pending};
 use crate::refusal;
@@ -79,8 +79,8 @@ impl Driver {
     /// One replica's failure says nothing about the resource while another one can scan it.
     pub(crate) fn scan_failed(&mut self, name: &Name, problem: &str) {
         if self.roster().resource(name).is_some_and(|one| !one.is_scanned()) {
-            let problem = format!("{SCAN_FAILED}: {problem}");
-            self.databases.agents.set_problem(name, problem);
+            let problem = format!("a replica cannot list its branches: {problem}");
+            self.databases.agents.note_failed_scan(name, problem);
         }
     }
 

@@ -52,10 +52,7 @@ impl Driver {
                 self.run_sagas();
                 self.step_sagas(Event::BarrierChanged(name.clone()));
             }
-            None => self
-                .storage
-                .journal
-                .use_format(covenant_journal::FORMAT_WITH_SAGAS),
+            None => {}
         }
         self.sagas.recovered_at = self.appender().reserve_lsn();
         sagas::push_barrier(&mut self.storage.records, name, barrier);
@@ -65,9 +62,6 @@ impl Driver {
     pub(crate) fn append_definition(&mut self, push: impl FnOnce(&mut Records), audit: Vec<u8>) {
         let lsn = self.appender().reserve_lsn();
         (self.sagas.recovered_at, self.sagas.definitions.changed_at) = (lsn, lsn);
-        self.storage
-            .journal
-            .use_format(covenant_journal::FORMAT_WITH_DEFINITIONS);
         push(&mut self.storage.records);
         self.storage.records.keep(audit);
     }
@@ -145,7 +139,6 @@ impl Driver {
             match effect {
                 Effect::Append { record, force } => {
                     let lsn = self.appender().reserve_lsn();
-                    self.storage.journal.use_format(sagas::format_of(&record));
                     self.lifecycle.crash.before_saga(lsn, &record);
                     self.sagas.appended.push_back(lsn);
                     sagas::push(&mut self.storage.records, &record, force);

@@ -40,13 +40,14 @@ impl AdmissionService for AdmissionApi {
         self.0.call(describe).await.map(Response::new)
     }
 
-    async fn report_other_logs(
-        &self,
-        request: Request<ReportOtherLogsRequest>,
-    ) -> Rpc<ReportOtherLogsResponse> {
-        self.compare(Peer::of(&request), request.into_inner(), None, Vec::new())
-            .await?;
-        Ok(Response::new(ReportOtherLogsResponse {}))
+    async fn report_other_logs(&self, _: Request<ReportOtherLogsRequest>) -> Rpc<ReportOtherLogsResponse> {
+        // Such an agent would take UNIMPLEMENTED as leave to go on without the comparison.
+        let why = format!("this agent {}", covenant_proto::TOO_OLD);
+        Err(crate::refusal::new(
+            tonic::Code::FailedPrecondition,
+            "PEER_TOO_OLD",
+            why,
+        ))
     }
 }
 
@@ -66,9 +67,7 @@ impl EvidenceService for AdmissionApi {
                 .call(move |driver| note_superseded(driver, &name, log))
                 .await?;
         }
-        self.compare(peer, report, Some(log), given)
-            .await
-            .map(Response::new)
+        self.compare(peer, report, log, given).await.map(Response::new)
     }
 
     async fn release_proofs(&self, request: Request<ReleaseProofsRequest>) -> Rpc<ReleaseProofsResponse> {
@@ -128,7 +127,7 @@ impl AdmissionApi {
         &self,
         peer: Peer,
         report: ReportOtherLogsRequest,
-        joining: Option<rules::Lineage>,
+        joining: rules::Lineage,
         given: Vec<LogEvidence>,
     ) -> Result<CompareLogsResponse, Status> {
         let (name, logs) = (agent(&peer, &report.database)?, report.logs);

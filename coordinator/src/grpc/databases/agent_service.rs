@@ -41,10 +41,15 @@ pub(crate) struct AgentApi {
 }
 
 impl AgentApi {
-    pub(crate) fn new(handle: Handle, crate::Config { sessions, etcd, .. }: &crate::Config) -> Self {
+    pub(crate) fn new(
+        handle: Handle,
+        crate::Config {
+            sessions, cluster, ..
+        }: &crate::Config,
+    ) -> Self {
         let mut lease_ms = sessions.keep_alive_interval_ms + sessions.keep_alive_timeout_ms;
-        if etcd.is_on() {
-            lease_ms = lease_ms.min(etcd.lease_ms);
+        if cluster.is_on() {
+            lease_ms = lease_ms.min(cluster.lease_ms);
         }
         Self { handle, lease_ms }
     }

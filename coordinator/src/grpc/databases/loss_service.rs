@@ -133,9 +133,7 @@ async fn ask(handle: &Handle, name: Name, lookup: Lookup) -> Result<DatabaseEvid
         Err(why) => why.to_owned(),
         Ok(answer) => match tokio::time::timeout(LOOKUP_TIMEOUT, answer).await {
             Ok(Ok(evidence)) => return Ok(evidence),
-            _ => format!(
-                "its agent did not answer within {LOOKUP_TIMEOUT:?}; it may be busy, or an older version"
-            ),
+            _ => format!("its agent did not answer within {LOOKUP_TIMEOUT:?}; it may be busy"),
         },
     };
     Ok(DatabaseEvidence {

@@ -52,6 +52,7 @@ pub(super) fn status(driver: &mut Driver, request: v1::GetStatusRequest) -> Resu
         transaction_id: text(need.transaction_id),
         saga_id: need.saga_id.unwrap_or_default(),
         xid: need.xid.map(ids::xid),
+        outage: need.outage.into(),
     });
     let undecidable = participants
         .iter()

@@ -59,9 +59,6 @@ impl KeyService for KeyApi {
         }
         let mut databases = ask_all(&self.0, vec![format!("{KEY_QUESTION}{key}")], false).await?;
         for one in &mut databases {
-            if one.problem.is_empty() && one.keys.is_empty() {
-                one.problem = "its agent is too old to look for a key".to_owned();
-            }
             one.keys.retain(|row| !row.transaction_id.is_empty());
         }
         let transaction_ids = search(&self.0, key).await?;

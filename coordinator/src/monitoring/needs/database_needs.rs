@@ -6,6 +6,7 @@ use covenant_rules::{Millis, Name, TransactionId, UnixMillis};
 use tokio::time::Instant;
 
 use super::Needs;
+use crate::databases::Outage;
 use crate::databases::{self, DatabaseBranch, State};
 use crate::driver::Driver;
 
@@ -47,7 +48,16 @@ impl Needs {
                     true => problem.to_owned(),
                     false => format!("its agent cannot work: {problem}"),
                 };
-                self.add_of_database("DATABASE_UNAVAILABLE", detail, name, "");
+                let reported = driver
+                    .databases
+                    .agents
+                    .report(name)
+                    .filter(|one| !one.summary.problem.is_empty());
+                self.add_outage(
+                    reported.map_or(Outage::Server, |one| one.summary.outage()),
+                    detail,
+                    name,
+                );
             }
             for why in driver.operators.tally.failures.of_clients(name, Instant::now()) {
                 self.add_of_database("CLIENT_FAILING", || why.to_owned(), name, "");
@@ -71,7 +81,7 @@ impl Needs {
                 let detail = || {
                     "its agent is not connected, so no transaction can commit in it; start the agent".into()
                 };
-                self.add_of_database("DATABASE_UNAVAILABLE", detail, name, "");
+                self.add_outage(Outage::Server, detail, name);
             }
         }
     }
@@ -135,6 +145,14 @@ impl Needs {
                 "it {lacks} transactions that committed (entries to settle: {count}); `covenant reconcile` lists them"
             );
             self.add_of_database("COMMITS_LOST", || detail.clone(), &name, "");
+        }
+    }
+
+    fn add_outage(&mut self, outage: Outage, detail: impl Fn() -> String, name: &Name) {
+        let before = self.listed.len();
+        self.add_of_database("DATABASE_UNAVAILABLE", detail, name, "");
+        if let Some(added) = self.listed.get_mut(before) {
+            added.outage = outage;
         }
     }
 

@@ -10,6 +10,7 @@ use covenant_saga::{Saga, SagaState};
 
 use super::awaited_services::{self, Service};
 use crate::clock::unix_millis;
+use crate::databases::Outage;
 use crate::driver::Driver;
 use crate::refusal::disk_full_text;
 
@@ -75,6 +76,7 @@ pub(crate) struct Need {
     pub(crate) transaction_id: Option<TransactionId>,
     pub(crate) saga_id: Option<String>,
     pub(crate) xid: Option<Xid>,
+    pub(crate) outage: Outage,
 }
 
 pub(crate) struct Needs {
@@ -156,6 +158,7 @@ impl Needs {
                 transaction_id: id.cloned(),
                 saga_id: None,
                 xid: None,
+                outage: Outage::Unspecified,
             })
         })
     }
@@ -187,7 +190,7 @@ impl Needs {
                 add("CERTIFICATE_EXPIRING", &format!("{expiry} (a standby); renew it"));
             }
             let full = leadership.why_full().map(|why| ("ETCD_FULL", why));
-            let others = leadership.member().etcd_problems().into_iter();
+            let others = leadership.member().store_problems().into_iter();
             for (code, why) in full
                 .into_iter()
                 .chain(others.filter(|(code, _)| *code != "ETCD_FULL"))

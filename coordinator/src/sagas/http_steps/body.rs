@@ -4,9 +4,10 @@
 
 use std::io::Read;
 
-use covenant_outbound::cause;
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use covenant_net::outbound::cause;
+use encoding_rs::{Encoding, UTF_8};
 use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
+use mime::Mime;
 use reqwest::Response;
 use reqwest::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, TRANSFER_ENCODING};
 
@@ -38,11 +39,13 @@ fn decode(mut body: Vec<u8>, headers: &HeaderMap) -> Result<String, String> {
         is_cut |= body.len() > MAX_RESPONSE_BYTES;
     }
     body.truncate(MAX_RESPONSE_BYTES + 1);
-    let media = headers.get(CONTENT_TYPE).and_then(|line| line.to_str().ok());
-    let media = media.unwrap_or_default().to_lowercase();
-    let mut text = charset(&body, &media).decode(&body).0.into_owned();
-    let is_form =
-        media.starts_with("application/x-www-form-urlencoded") && !text.trim_start().starts_with(['{', '[']);
+    let media = (headers.get(CONTENT_TYPE)).and_then(|line| line.to_str().ok()?.parse::<Mime>().ok());
+    let charset = media
+        .as_ref()
+        .and_then(|media| Encoding::for_label(media.get_param(mime::CHARSET)?.as_str().as_bytes()));
+    let mut text = charset.unwrap_or(UTF_8).decode(&body).0.into_owned();
+    let is_form = media.is_some_and(|media| media.subtype() == mime::WWW_FORM_URLENCODED)
+        && !text.trim_start().starts_with(['{', '[']);
     if is_cut {
         // No number and no character may be split.
         text.truncate(text.rfind(if is_form { '&' } else { ',' }).map_or(0, |at| at + 1));
@@ -82,22 +85,6 @@ fn inflate(body: &[u8], coding: &str, is_cut: bool) -> Result<Vec<u8>, String> {
     }
 }
 
-/// A byte order mark overrides this. Servers often name a wrong character set, and other text is hardly ever valid UTF-8.
-fn charset(body: &[u8], media: &str) -> &'static Encoding {
-    let label = media
-        .split(';')
-        .find_map(|part| part.trim().strip_prefix("charset="));
-    let named = label.and_then(|label| Encoding::for_label(label.trim_matches('"').as_bytes()));
-    let is_utf_8 = str::from_utf8(body)
-        .err()
-        .is_none_or(|error| error.error_len().is_none());
-    match body {
-        [0, ..] => UTF_16BE,
-        [_, 0, ..] => UTF_16LE,
-        _ => named.filter(|_| !is_utf_8).unwrap_or(UTF_8),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use covenant_saga::Answer;
@@ -132,15 +119,23 @@ mod tests {
             (gzip.clone(), "GZip", ""),
             (all(ZlibEncoder::new(plain, level)), "deflate", ""),
             (all(DeflateEncoder::new(&*gzip, level)), "gzip, deflate", ""),
-            (wide("", u16::to_be_bytes), "", "application/json; charset=utf-16"),
-            (wide("", u16::to_le_bytes), "identity", ""),
+            (
+                wide("", u16::to_be_bytes),
+                "",
+                "application/json; charset=UTF-16BE",
+            ),
+            (
+                wide("", u16::to_le_bytes),
+                "identity",
+                "text/plain;Charset=utf-16",
+            ),
             (wide("\u{feff}", u16::to_le_bytes), "", ""),
             (
                 b"{\"id\":\"\xe91\"}".into(),
                 "",
                 "text/plain; charset=\"ISO-8859-1\"",
             ),
-            (plain.into(), "UTF-8", "text/plain; charset=ISO-8859-1"),
+            (plain.into(), "UTF-8", "text/plain; charset=unknown"),
             (
                 b"id=%C3%A91&x=1\n".into(),
                 "",

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use covenant_outbound::{cause, retry_after};
+use covenant_net::outbound::{cause, retry_after};
 use covenant_proto::v1::TraceContext;
 use covenant_saga::Answer;
 use covenant_saga::http::{Content, Purpose, Request};

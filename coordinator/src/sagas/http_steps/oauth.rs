@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use covenant_net::Secret;
-use covenant_outbound::{cause, retry_after};
+use covenant_net::outbound::{cause, retry_after};
 use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
 use reqwest::{Client, Url};
 use serde::Deserialize;

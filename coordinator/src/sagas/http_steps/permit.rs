@@ -120,7 +120,7 @@ mod tests {
             let url = format!("http://{}", listener.local_addr().unwrap())
                 .parse()
                 .unwrap();
-            let client = covenant_outbound::client_for(&url, None)
+            let client = covenant_net::outbound::client_for(&url, None)
                 .unwrap()
                 .build()
                 .unwrap();

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use covenant_net::outbound::{Signer, cause, client_for, is_loopback};
 use covenant_net::{Peer, Role, Secret};
-use covenant_outbound::{Signer, cause, client_for, is_loopback};
 use covenant_rules::Name;
 use covenant_saga::KeyLengths;
 use covenant_saga::http::{check_key, is_own_header};

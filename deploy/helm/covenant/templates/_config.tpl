@@ -44,10 +44,10 @@ whether a log may be created.
 */}}
 {{- define "covenant.config" -}}
 {{- $_ := required "name at least one database in `databases`" (keys .Values.databases | first) -}}
-{{- /* `cluster` is another name of the table `etcd`, and a file may have only one of them. */ -}}
-{{- $more := omit (deepCopy .Values.config) "cluster" -}}
-{{- with .Values.config.cluster }}{{ $_ = mergeOverwrite $more (dict "etcd" (deepCopy .)) }}{{ end -}}
-{{- range $key := concat (keys $more) (keys ($more.etcd | default dict)) -}}
+{{- /* Values of 0.1.6 may call the table `cluster` `etcd`, and a file may have only one of them. */ -}}
+{{- $more := omit (deepCopy .Values.config) "etcd" -}}
+{{- with .Values.config.etcd }}{{ $_ = mergeOverwrite $more (dict "cluster" (deepCopy .)) }}{{ end -}}
+{{- range $key := concat (keys $more) (keys ($more.cluster | default dict)) -}}
 {{- if contains "." $key }}{{ fail (printf "write the key %s of `config` as nested values, without a dot" $key) }}{{ end -}}
 {{- if has $key (list "name" "data_dir" "init" "listen" "metrics_listen" "databases" "url" "create" "advertise") -}}
 {{- fail (printf "the chart sets the key %s itself; remove it from `config`" $key) -}}
@@ -60,19 +60,19 @@ whether a log may be created.
 {{- $log := include "covenant.log" . -}}
 {{- if and (.Values.log).secret (not .Values.log.url) }}{{ fail "log.secret needs log.url, as postgres://USER@HOST/DATABASE" }}{{ end -}}
 {{- if ne $log "volume" -}}
-{{- $etcd := dict "url" $log "advertise" (printf "https://{host}.%s:7400" (include "covenant.domain" .)) "compact" false -}}
+{{- $cluster := dict "url" $log "advertise" (printf "https://{host}.%s:7400" (include "covenant.domain" .)) "compact" false -}}
 {{- if (.Values.log).url -}}
 {{- if .Values.etcd.url }}{{ fail "set either log.url or etcd.url" }}{{ end -}}
 {{- include "covenant.refusePassword" (list $log "the log") -}}
 {{- $_ = required "name the Secret with the log's password in log.secret" .Values.log.secret -}}
-{{- $_ = set $etcd "password_file" (print "/log/" (.Values.log.key | default "password")) -}}
+{{- $_ = set $cluster "password_file" (print "/log/" (.Values.log.key | default "password")) -}}
 {{- else if not .Values.etcd.url -}}
-{{- $_ = merge $etcd (dict "tls_dir" "/tls" "quota_bytes" 2147483648) -}}
+{{- $_ = merge $cluster (dict "tls_dir" "/tls" "quota_bytes" 2147483648) -}}
 {{- else -}}
-{{- if .Values.etcd.tlsSecret }}{{ $_ = set $etcd "tls_dir" "/etcd/tls" }}{{ end -}}
-{{- if .Values.etcd.passwordSecret }}{{ $_ = merge $etcd (dict "user" .Values.etcd.user "password_file" "/etcd/login/password") }}{{ end -}}
+{{- if .Values.etcd.tlsSecret }}{{ $_ = set $cluster "tls_dir" "/etcd/tls" }}{{ end -}}
+{{- if .Values.etcd.passwordSecret }}{{ $_ = merge $cluster (dict "user" .Values.etcd.user "password_file" "/etcd/login/password") }}{{ end -}}
 {{- end -}}
-{{- $_ = set $config "etcd" $etcd -}}
+{{- $_ = set $config "cluster" $cluster -}}
 {{- end -}}
 {{ include "covenant.toml" (list "" (mergeOverwrite $config $more)) -}}
 {{ include "covenant.databases" .Values.databases -}}

@@ -42,7 +42,7 @@ deploy/Containerfile.
 
 {{/*
 The image of the etcd members. Takes (list $ THE_STATEFULSET_THAT_RUNS). The one that runs is kept, unless it has never
-worked on all members, or has an older etcd.
+worked on all members.
 */}}
 {{- define "covenant.etcdImage" -}}
 {{- $ := first . -}}
@@ -53,7 +53,7 @@ worked on all members, or has an older etcd.
 {{- else if eq (dig "metadata" "annotations" "checksum/pod" "" $running) (include "covenant.etcdChecksum" $) -}}
 {{- $own := (first $running.spec.template.spec.containers).image -}}
 {{- with $running.status -}}
-{{- if and .readyReplicas (eq .currentRevision .updateRevision) (not (hasSuffix ":0.1.5-tools" $own)) }}{{ $image = $own }}{{ end -}}
+{{- if and .readyReplicas (eq .currentRevision .updateRevision) }}{{ $image = $own }}{{ end -}}
 {{- end -}}
 {{- end -}}
 {{ $image }}

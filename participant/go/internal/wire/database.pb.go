@@ -9,15 +9,13 @@
 package wire
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
+	covenantv1 "covenant.example/covenant.git/participant/go/covenantv1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
-
-	covenantv1 "covenant.example/covenant.git/participant/go/covenantv1"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -927,7 +925,9 @@ type Database struct {
 	// How many prepared transactions belong to another coordinator or another program.
 	Foreign uint64 `protobuf:"varint,7,opt,name=foreign,proto3" json:"foreign,omitempty"`
 	// When the coordinator received the report.
-	Reported      *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=reported,proto3" json:"reported,omitempty"`
+	Reported *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=reported,proto3" json:"reported,omitempty"`
+	// The kind of `problem`.
+	Outage        covenantv1.Outage `protobuf:"varint,9,opt,name=outage,proto3,enum=covenant.v1.Outage" json:"outage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1016,6 +1016,13 @@ func (x *Database) GetReported() *timestamppb.Timestamp {
 		return x.Reported
 	}
 	return nil
+}
+
+func (x *Database) GetOutage() covenantv1.Outage {
+	if x != nil {
+		return x.Outage
+	}
+	return covenantv1.Outage(0)
 }
 
 // A page to list.
@@ -2073,7 +2080,7 @@ const file_covenant_v1_database_proto_rawDesc = "" +
 	"\x06events\x18\x05 \x01(\rR\x06events\"\x16\n" +
 	"\x14ListDatabasesRequest\"L\n" +
 	"\x15ListDatabasesResponse\x123\n" +
-	"\tdatabases\x18\x01 \x03(\v2\x15.covenant.v1.DatabaseR\tdatabases\"\xf8\x01\n" +
+	"\tdatabases\x18\x01 \x03(\v2\x15.covenant.v1.DatabaseR\tdatabases\"\xa5\x02\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\x12\x1c\n" +
@@ -2082,7 +2089,8 @@ const file_covenant_v1_database_proto_rawDesc = "" +
 	"\bprepared\x18\x05 \x01(\x04R\bprepared\x12\x1a\n" +
 	"\bfindings\x18\x06 \x01(\x04R\bfindings\x12\x18\n" +
 	"\aforeign\x18\a \x01(\x04R\aforeign\x126\n" +
-	"\breported\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\breported\"\x9c\x01\n" +
+	"\breported\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\breported\x12+\n" +
+	"\x06outage\x18\t \x01(\x0e2\x13.covenant.v1.OutageR\x06outage\"\x9c\x01\n" +
 	"\x1bListDatabaseBranchesRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12%\n" +
 	"\x0etransaction_id\x18\x02 \x01(\tR\rtransactionId\x12\x1b\n" +
@@ -2244,8 +2252,9 @@ var file_covenant_v1_database_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil),         // 34: google.protobuf.Timestamp
 	(*covenantv1.Branch)(nil),             // 35: covenant.v1.Branch
 	(*covenantv1.Event)(nil),              // 36: covenant.v1.Event
-	(*covenantv1.Xid)(nil),                // 37: covenant.v1.Xid
-	(*covenantv1.Floor)(nil),              // 38: covenant.v1.Floor
+	(covenantv1.Outage)(0),                // 37: covenant.v1.Outage
+	(*covenantv1.Xid)(nil),                // 38: covenant.v1.Xid
+	(*covenantv1.Floor)(nil),              // 39: covenant.v1.Floor
 }
 var file_covenant_v1_database_proto_depIdxs = []int32{
 	33, // 0: covenant.v1.GetDatabaseResponse.log:type_name -> covenant.v1.Lineage
@@ -2258,52 +2267,53 @@ var file_covenant_v1_database_proto_depIdxs = []int32{
 	13, // 7: covenant.v1.Tree.nodes:type_name -> covenant.v1.TreeNode
 	16, // 8: covenant.v1.ListDatabasesResponse.databases:type_name -> covenant.v1.Database
 	34, // 9: covenant.v1.Database.reported:type_name -> google.protobuf.Timestamp
-	19, // 10: covenant.v1.ListDatabaseBranchesResponse.branches:type_name -> covenant.v1.DatabaseBranch
-	0,  // 11: covenant.v1.DatabaseBranch.state:type_name -> covenant.v1.DatabaseBranchState
-	34, // 12: covenant.v1.DatabaseBranch.since:type_name -> google.protobuf.Timestamp
-	34, // 13: covenant.v1.DatabaseBranch.deadline:type_name -> google.protobuf.Timestamp
-	1,  // 14: covenant.v1.ResolveDatabaseBranchRequest.resolution:type_name -> covenant.v1.BranchResolution
-	33, // 15: covenant.v1.GetLogResponse.log:type_name -> covenant.v1.Lineage
-	33, // 16: covenant.v1.GetLogResponse.former:type_name -> covenant.v1.Lineage
-	34, // 17: covenant.v1.GetLogResponse.now:type_name -> google.protobuf.Timestamp
-	37, // 18: covenant.v1.GetLogResponse.acknowledged:type_name -> covenant.v1.Xid
-	38, // 19: covenant.v1.GetLogResponse.low_water:type_name -> covenant.v1.Floor
-	2,  // 20: covenant.v1.JudgeBranchResponse.verdict:type_name -> covenant.v1.BranchVerdict
-	37, // 21: covenant.v1.JudgeBranchResponse.xid:type_name -> covenant.v1.Xid
-	37, // 22: covenant.v1.GetCommittedOperationRequest.xid:type_name -> covenant.v1.Xid
-	29, // 23: covenant.v1.AttendRequest.report:type_name -> covenant.v1.AgentReport
-	32, // 24: covenant.v1.AttendRequest.results:type_name -> covenant.v1.BranchCommandResult
-	16, // 25: covenant.v1.AgentReport.database:type_name -> covenant.v1.Database
-	19, // 26: covenant.v1.AgentReport.branches:type_name -> covenant.v1.DatabaseBranch
-	31, // 27: covenant.v1.AttendResponse.commands:type_name -> covenant.v1.BranchCommand
-	1,  // 28: covenant.v1.BranchCommand.resolution:type_name -> covenant.v1.BranchResolution
-	3,  // 29: covenant.v1.DatabaseService.GetDatabase:input_type -> covenant.v1.GetDatabaseRequest
-	5,  // 30: covenant.v1.DatabaseService.ReleaseBranches:input_type -> covenant.v1.ReleaseBranchesRequest
-	7,  // 31: covenant.v1.DatabaseService.AbandonTransaction:input_type -> covenant.v1.AbandonTransactionRequest
-	14, // 32: covenant.v1.DatabaseService.ListDatabases:input_type -> covenant.v1.ListDatabasesRequest
-	17, // 33: covenant.v1.DatabaseService.ListDatabaseBranches:input_type -> covenant.v1.ListDatabaseBranchesRequest
-	20, // 34: covenant.v1.DatabaseService.ResolveDatabaseBranch:input_type -> covenant.v1.ResolveDatabaseBranchRequest
-	9,  // 35: covenant.v1.FailureService.ReportFailure:input_type -> covenant.v1.ReportFailureRequest
-	22, // 36: covenant.v1.AgentService.GetLog:input_type -> covenant.v1.GetLogRequest
-	24, // 37: covenant.v1.AgentService.JudgeBranch:input_type -> covenant.v1.JudgeBranchRequest
-	26, // 38: covenant.v1.AgentService.GetCommittedOperation:input_type -> covenant.v1.GetCommittedOperationRequest
-	28, // 39: covenant.v1.AgentService.Attend:input_type -> covenant.v1.AttendRequest
-	4,  // 40: covenant.v1.DatabaseService.GetDatabase:output_type -> covenant.v1.GetDatabaseResponse
-	6,  // 41: covenant.v1.DatabaseService.ReleaseBranches:output_type -> covenant.v1.ReleaseBranchesResponse
-	8,  // 42: covenant.v1.DatabaseService.AbandonTransaction:output_type -> covenant.v1.AbandonTransactionResponse
-	15, // 43: covenant.v1.DatabaseService.ListDatabases:output_type -> covenant.v1.ListDatabasesResponse
-	18, // 44: covenant.v1.DatabaseService.ListDatabaseBranches:output_type -> covenant.v1.ListDatabaseBranchesResponse
-	21, // 45: covenant.v1.DatabaseService.ResolveDatabaseBranch:output_type -> covenant.v1.ResolveDatabaseBranchResponse
-	10, // 46: covenant.v1.FailureService.ReportFailure:output_type -> covenant.v1.ReportFailureResponse
-	23, // 47: covenant.v1.AgentService.GetLog:output_type -> covenant.v1.GetLogResponse
-	25, // 48: covenant.v1.AgentService.JudgeBranch:output_type -> covenant.v1.JudgeBranchResponse
-	27, // 49: covenant.v1.AgentService.GetCommittedOperation:output_type -> covenant.v1.GetCommittedOperationResponse
-	30, // 50: covenant.v1.AgentService.Attend:output_type -> covenant.v1.AttendResponse
-	40, // [40:51] is the sub-list for method output_type
-	29, // [29:40] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	37, // 10: covenant.v1.Database.outage:type_name -> covenant.v1.Outage
+	19, // 11: covenant.v1.ListDatabaseBranchesResponse.branches:type_name -> covenant.v1.DatabaseBranch
+	0,  // 12: covenant.v1.DatabaseBranch.state:type_name -> covenant.v1.DatabaseBranchState
+	34, // 13: covenant.v1.DatabaseBranch.since:type_name -> google.protobuf.Timestamp
+	34, // 14: covenant.v1.DatabaseBranch.deadline:type_name -> google.protobuf.Timestamp
+	1,  // 15: covenant.v1.ResolveDatabaseBranchRequest.resolution:type_name -> covenant.v1.BranchResolution
+	33, // 16: covenant.v1.GetLogResponse.log:type_name -> covenant.v1.Lineage
+	33, // 17: covenant.v1.GetLogResponse.former:type_name -> covenant.v1.Lineage
+	34, // 18: covenant.v1.GetLogResponse.now:type_name -> google.protobuf.Timestamp
+	38, // 19: covenant.v1.GetLogResponse.acknowledged:type_name -> covenant.v1.Xid
+	39, // 20: covenant.v1.GetLogResponse.low_water:type_name -> covenant.v1.Floor
+	2,  // 21: covenant.v1.JudgeBranchResponse.verdict:type_name -> covenant.v1.BranchVerdict
+	38, // 22: covenant.v1.JudgeBranchResponse.xid:type_name -> covenant.v1.Xid
+	38, // 23: covenant.v1.GetCommittedOperationRequest.xid:type_name -> covenant.v1.Xid
+	29, // 24: covenant.v1.AttendRequest.report:type_name -> covenant.v1.AgentReport
+	32, // 25: covenant.v1.AttendRequest.results:type_name -> covenant.v1.BranchCommandResult
+	16, // 26: covenant.v1.AgentReport.database:type_name -> covenant.v1.Database
+	19, // 27: covenant.v1.AgentReport.branches:type_name -> covenant.v1.DatabaseBranch
+	31, // 28: covenant.v1.AttendResponse.commands:type_name -> covenant.v1.BranchCommand
+	1,  // 29: covenant.v1.BranchCommand.resolution:type_name -> covenant.v1.BranchResolution
+	3,  // 30: covenant.v1.DatabaseService.GetDatabase:input_type -> covenant.v1.GetDatabaseRequest
+	5,  // 31: covenant.v1.DatabaseService.ReleaseBranches:input_type -> covenant.v1.ReleaseBranchesRequest
+	7,  // 32: covenant.v1.DatabaseService.AbandonTransaction:input_type -> covenant.v1.AbandonTransactionRequest
+	14, // 33: covenant.v1.DatabaseService.ListDatabases:input_type -> covenant.v1.ListDatabasesRequest
+	17, // 34: covenant.v1.DatabaseService.ListDatabaseBranches:input_type -> covenant.v1.ListDatabaseBranchesRequest
+	20, // 35: covenant.v1.DatabaseService.ResolveDatabaseBranch:input_type -> covenant.v1.ResolveDatabaseBranchRequest
+	9,  // 36: covenant.v1.FailureService.ReportFailure:input_type -> covenant.v1.ReportFailureRequest
+	22, // 37: covenant.v1.AgentService.GetLog:input_type -> covenant.v1.GetLogRequest
+	24, // 38: covenant.v1.AgentService.JudgeBranch:input_type -> covenant.v1.JudgeBranchRequest
+	26, // 39: covenant.v1.AgentService.GetCommittedOperation:input_type -> covenant.v1.GetCommittedOperationRequest
+	28, // 40: covenant.v1.AgentService.Attend:input_type -> covenant.v1.AttendRequest
+	4,  // 41: covenant.v1.DatabaseService.GetDatabase:output_type -> covenant.v1.GetDatabaseResponse
+	6,  // 42: covenant.v1.DatabaseService.ReleaseBranches:output_type -> covenant.v1.ReleaseBranchesResponse
+	8,  // 43: covenant.v1.DatabaseService.AbandonTransaction:output_type -> covenant.v1.AbandonTransactionResponse
+	15, // 44: covenant.v1.DatabaseService.ListDatabases:output_type -> covenant.v1.ListDatabasesResponse
+	18, // 45: covenant.v1.DatabaseService.ListDatabaseBranches:output_type -> covenant.v1.ListDatabaseBranchesResponse
+	21, // 46: covenant.v1.DatabaseService.ResolveDatabaseBranch:output_type -> covenant.v1.ResolveDatabaseBranchResponse
+	10, // 47: covenant.v1.FailureService.ReportFailure:output_type -> covenant.v1.ReportFailureResponse
+	23, // 48: covenant.v1.AgentService.GetLog:output_type -> covenant.v1.GetLogResponse
+	25, // 49: covenant.v1.AgentService.JudgeBranch:output_type -> covenant.v1.JudgeBranchResponse
+	27, // 50: covenant.v1.AgentService.GetCommittedOperation:output_type -> covenant.v1.GetCommittedOperationResponse
+	30, // 51: covenant.v1.AgentService.Attend:output_type -> covenant.v1.AttendResponse
+	41, // [41:52] is the sub-list for method output_type
+	30, // [30:41] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_covenant_v1_database_proto_init() }

@@ -1,7 +1,7 @@
 //! The ledger without a journal: what it appends gives the same books again, with and without a checkpoint.
 
 use super::support::*;
-use crate::simulated::{Checkpoint, Prepare, Shown, SimulatedLedger, StoredRecord};
+use crate::simulated::{Checkpoint, Shown, SimulatedLedger, StoredRecord};
 
 const TOMBSTONES_PER_MARK: usize = 4;
 
@@ -58,25 +58,4 @@ fn tombstones_of_earlier_starts_count_towards_a_low_water_mark_record() {
     let shown: Vec<_> = appended.iter().map(StoredRecord::shown).collect();
     assert_eq!(shown, [Shown::Floor(COORDINATOR, floor)]);
     assert_eq!(again.branches(), 0);
-}
-
-#[test]
-#[expect(deprecated, reason = "the released method must keep its answers")]
-fn the_deprecated_prepare_votes_and_returns_typed_refusals() {
-    let mut ledger = recover(&Checkpoint::default(), &[]);
-    ledger.start(Lineage(1), 5, 0).unwrap();
-    ledger.open_account(&"alice=10:THB".parse().unwrap(), 0).unwrap();
-    // The repeat is a YES although the first call holds all the money.
-    for _ in 0..2 {
-        assert_eq!(ledger.prepare(asked(1), 0).unwrap(), Prepare::Yes(4));
-    }
-    let refused = ledger.prepare(asked(2), 0).unwrap();
-    assert!(matches!(
-        refused,
-        Prepare::No(crate::Refusal::InsufficientFunds { .. })
-    ));
-    assert_eq!(
-        ledger.prepare(branch(3, "alice>0"), 0).unwrap(),
-        Prepare::ReadOnly(4)
-    );
 }

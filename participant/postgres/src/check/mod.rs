@@ -10,11 +10,11 @@ use futures_util::future::try_join;
 use tokio::time::Instant;
 use tokio_postgres::types::{ToSql, Type};
 
-use crate::connect::{Hosts, bounded, configure, shares_sessions};
 use crate::finding::{self, Finding};
 use crate::purpose::Purpose;
 use crate::sql::within;
-use crate::{CONNECTIONS, Connection, Connector, Error, SILENCE_MS};
+use crate::{CONNECTIONS, Connection, Error, SILENCE_MS};
+use covenant_postgres_login::{Connector, Hosts, bounded, configure, shares_sessions};
 
 /// How long the result of a check that passed is used, in milliseconds.
 pub const CHECK_EVERY_MS: u64 = 1_000;
@@ -58,11 +58,11 @@ impl Check {
     /// # Errors
     /// If the server cannot be reached or refuses the login.
     pub async fn findings(&self, connector: &Connector) -> Result<Vec<Finding>, Error> {
-        let connection = match connector.connect_as_is().await {
+        let connection = match connector.connect_as_is().await.map_err(Error::from) {
             Err(Error::ReadOnly) => return Ok(vec![Finding::read_only()]),
             connected => connected?,
         };
-        self.find_pooler(&connector.0, &connection).await?;
+        self.find_pooler(connector.hosts(), &connection).await?;
         self.find(&connection, false).await
     }
 
@@ -71,8 +71,8 @@ impl Check {
     /// # Errors
     /// As [`Connector::connect`] and [`Check::repeat`].
     pub async fn connect(&self, connector: &Connector) -> Result<Connection, Error> {
-        let connection = connector.0.connect().await?;
-        Box::pin(self.admit(&connector.0, &connection)).await?;
+        let connection = connector.hosts().connect().await?;
+        Box::pin(self.admit(connector.hosts(), &connection)).await?;
         Ok(connection)
     }
 

@@ -180,9 +180,6 @@ class _Stream:
         except (grpc.RpcError, ValueError) as error:
             # grpcio raises ValueError if the channel is closed.
             log.debug("the reports of lock waits are interrupted: %s", error)
-            if isinstance(error, grpc.Call) and error.code() == grpc.StatusCode.UNIMPLEMENTED:
-                # The coordinator is too old, so this session does not try again.
-                return
         self.has_failed = True
 
     def _reports(self) -> Iterator[pb.ReportWaitsRequest]:

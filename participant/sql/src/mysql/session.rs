@@ -2,12 +2,13 @@
 //!
 //! Both get the same text. Only MariaDB runs what is inside `/*M! */`.
 
+mod ending;
+
 use std::time::Duration;
 
 use covenant_agent::xa::XaId;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use mysql_async::consts::StatusFlags;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 
@@ -17,9 +18,10 @@ use super::errors::{
 };
 use super::temporary::Statements;
 use crate::Error;
+use crate::protocol::wire::Stamp;
 use crate::session::{Harm, Plan, Pool, Session, Vote};
 use crate::text::Text;
-use crate::wire::Stamp;
+use ending::NOT_ROLLED_BACK;
 
 const SAVE: &str = "@covenant_lock = @@SESSION.innodb_lock_wait_timeout, @covenant_table = @@SESSION.lock_wait_timeout, \
     @covenant_wait = @@SESSION.wait_timeout, ";
@@ -29,9 +31,6 @@ const RESTORE: &str = "; SET SESSION innodb_lock_wait_timeout = @covenant_lock, 
 /// Newer releases of MariaDB set CONNECTION_ID() to 0 at a detached XA PREPARE, so a variable keeps the id.
 const NOTED_ID: &str = "/*M! @covenant_connection := GREATEST(CAST(IFNULL(@covenant_connection, 0) AS UNSIGNED), */ CONNECTION_ID() /*M! ) */";
 const OWN_ID: &str = "/*M! GREATEST(@covenant_connection, */ CONNECTION_ID() /*M! ) */";
-
-/// The warning of a rollback after a change of a table without transactions. MariaDB also gives it for a temporary table.
-const NOT_ROLLED_BACK: u16 = 1196;
 
 impl Pool for mysql_async::Pool {
     fn method(&self) -> &'static str {
@@ -247,84 +246,6 @@ impl MySqlSession {
             self.table("session"),
             self.plan.id
         )
-    }
-
-    /// An SQL expression that gives this text in the agent's database, and NULL in any other. No column accepts that,
-    /// so a key or a proof is never written into the wrong database.
-    fn if_matches(&self, text: &str) -> String {
-        let database = match &self.home {
-            Some(home) => format!(
-                "X'{}'",
-                String::from_iter(home.bytes().map(|byte| format!("{byte:02x}")))
-            ),
-            None => "DATABASE()".to_owned(),
-        };
-        let matches =
-            |identity| format!(" WHERE LEFT(SHA2(CONCAT(seed, {database}), 256), 32) = '{identity:032x}'");
-        format!(
-            "(SELECT '{text}' FROM {}{})",
-            self.table("identity"),
-            self.plan.identity.map(matches).unwrap_or_default()
-        )
-    }
-
-    /// Checks the tables that were changed, and runs more statements in the same round trip, whatever the check finds.
-    /// Returns whether temporary tables have explained a warning.
-    async fn check_and(&mut self, more: fn(&Self) -> String) -> Result<bool, Error> {
-        let sql = |session: &mut Self| {
-            let (deletions, more) = (session.delete_rows(), more(session));
-            format!("{deletions}SAVEPOINT covenant; ROLLBACK TO covenant; SHOW WARNINGS{more}")
-        };
-        let mut has_warned = false;
-        let result = self.at_home(sql, &mut has_warned).await;
-        if let Some(lasting) = self.lasting_change(has_warned).await {
-            return Err(lasting);
-        }
-        result.map_err(|error| own_failure(&self.plan.database, error))?;
-        Ok(has_warned)
-    }
-
-    /// The partial effect that a rollback has warned of, unless temporary tables explain the warning.
-    async fn lasting_change(&mut self, has_warned: bool) -> Option<Error> {
-        let conn = self.conn.as_mut().filter(|_| has_warned)?;
-        let why = self.statements.lasting_change(conn).await?;
-        Some(Error::NotAtomic {
-            database: self.plan.database.to_string(),
-            message: format!("{why}; convert it with ALTER TABLE ... ENGINE = InnoDB"),
-            reason: "NOT_TRANSACTIONAL",
-        })
-    }
-
-    /// Further statements that prove and prepare the branch.
-    fn preparing(&self) -> String {
-        let (id, xid, restore) = (&self.plan.id, &self.xid, self.restore());
-        let (deadline, name) = (id.branch.deadline, self.if_matches(&id.to_string()));
-        format!(
-            "; INSERT INTO {} VALUES ({deadline}, {name}); \
-             XA END {xid}; /*M! SET STATEMENT pseudo_slave_mode = 1 FOR */ XA PREPARE {xid}{restore}",
-            self.table("proof")
-        )
-    }
-
-    async fn try_prepare(&mut self) -> Result<(), Error> {
-        if self.statements.may_have_temporary_tables() {
-            let drops = match self.check_and(|_| String::new()).await? {
-                true => self.statements.drops(&self.plan.database)?,
-                false => String::new(),
-            };
-            self.run(|session| format!("{drops}DO 0{}", session.preparing()))
-                .await?;
-        } else {
-            self.check_and(Self::preparing).await?;
-        }
-        let status = self.conn().last_ok_packet().map(|ok| ok.status_flags());
-        if status.is_none_or(|status| status.contains(StatusFlags::SERVER_STATUS_IN_TRANS)) {
-            return Err(Error::Setup(format!(
-                "{} keeps a prepared transaction attached to its session, so its agent cannot finish it safely; use MariaDB 10.11 or later, or MySQL 8.0.30 or later with xa_detach_on_prepare = ON",
-                self.plan.database
-            )));
-        }
-        Ok(())
     }
 
     /// Rolls the branch back, whether it is active, failed or prepared. Returns whether the server warned of a lasting change.

@@ -6,7 +6,7 @@ use tokio_postgres::Error;
 
 use super::errors::code;
 use super::own::{Own, Sender};
-use crate::directory::Asker;
+use crate::protocol::directory::Asker;
 use crate::session::{Plan, Vote};
 
 /// Names the server and the database, if the agent may finish the branch. tokio-postgres does not show that a wait for a

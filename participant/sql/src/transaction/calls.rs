@@ -18,10 +18,10 @@ use super::levels::Scope;
 use super::state::Shared;
 use super::{Guard, Transaction};
 use crate::Error;
+use crate::protocol::tree::Node;
+use crate::protocol::wire::{Stamp, random, read_receipt, write_receipt};
+use crate::protocol::work::Work;
 use crate::settings::Settings;
-use crate::tree::Node;
-use crate::wire::{Stamp, random, read_receipt, write_receipt};
-use crate::work::Work;
 
 impl Transaction {
     /// Starts a call to another service, over any transport. [`Transaction::caller`] does this for HTTP and gRPC.

@@ -12,11 +12,11 @@ use tokio::time::timeout;
 use super::ending::Ending;
 use super::state::Shared;
 use crate::Error;
-use crate::directory::{BRIEF_WAIT, join};
 use crate::error::{DEADLOCK, OTHER_LOG};
+use crate::protocol::directory::{BRIEF_WAIT, join};
+use crate::protocol::work::{attach_attestations, attach_early, attach_key, attach_tree};
 use crate::session::Session;
 use crate::testing::TestMode;
-use crate::work::{attach_attestations, attach_early, attach_key, attach_tree};
 
 /// The coordinator's default time for votes.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -15,10 +15,10 @@ use tokio::time::timeout;
 
 use super::state::{Branch, Phase, Shared, State, still_open, weightiest};
 use crate::Error;
+use crate::protocol::tree::Node;
+use crate::protocol::work::Work;
 use crate::session::{ROLLBACK_WAIT, Session, Vote};
 use crate::testing::HeldKey;
-use crate::tree::Node;
-use crate::work::Work;
 
 /// The parts of a transaction that has ended for the application.
 pub(super) struct Ending {

@@ -11,10 +11,10 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::state::{Branch, Deadlines, Shared, State};
-use crate::directory::{Answer, millis};
 use crate::error::OTHER_LOG;
+use crate::protocol::directory::{Answer, millis};
+use crate::protocol::wire::{Stamp, random, wall_clock};
 use crate::session::Plan;
-use crate::wire::{Stamp, random, wall_clock};
 use crate::{DEFAULT_TIMEOUT, Error, MAX_TIMEOUT};
 
 impl Shared {

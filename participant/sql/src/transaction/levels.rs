@@ -6,8 +6,8 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 
 use crate::Error;
-use crate::tree::Node;
-use crate::work::Work;
+use crate::protocol::tree::Node;
+use crate::protocol::work::Work;
 
 /// How a child has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]

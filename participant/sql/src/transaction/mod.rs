@@ -26,10 +26,10 @@ pub use self::nested::{MAX_DEPTH, Nested};
 pub(crate) use self::state::Ender;
 use self::state::{Shared, weightiest};
 use crate::Error;
+use crate::protocol::work::operation_for_database;
 use crate::session::{Pool, ROLLBACK_WAIT};
 use crate::settings::Settings;
 use crate::text::Text;
-use crate::work::operation_for_database;
 
 /// A transaction. Clones are handles of the same transaction, and may be used at the same time.
 ///

@@ -15,9 +15,9 @@ use super::Transaction;
 use super::levels::{End, Level, Scope};
 use super::state::{Branch, Phase, Shared, State, weightiest};
 use crate::Error;
+use crate::protocol::work::Work;
 use crate::session::CHILD_SAVEPOINT;
 use crate::text::{Dialect, Text};
-use crate::work::Work;
 
 /// How deep children may be nested in one service.
 pub const MAX_DEPTH: usize = 16;

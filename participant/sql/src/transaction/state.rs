@@ -16,11 +16,11 @@ use tokio::time::{Instant, timeout_at};
 use super::failures::Failures;
 use super::levels::{End, Levels, Scope};
 use crate::Error;
-use crate::directory::Unanswered;
+use crate::protocol::directory::Unanswered;
+use crate::protocol::wire::{Stamp, new_id};
 use crate::session::Session;
 use crate::settings::{Database, Settings};
 use crate::testing::HeldKey;
-use crate::wire::{Stamp, new_id};
 
 /// Who commits the transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -56,10 +56,24 @@ fn remains(at: usize, steps: &[Step]) -> Remains {
 }
 
 impl OtherLogs {
+    /// Takes a report of logs about which the database has no evidence.
+    fn note(&mut self, name: &Name, logs: Vec<(Lineage, Remains)>, is_first: bool) {
+        let (evidence, joining) = (BTreeMap::new(), Lineage(1));
+        self.take(
+            name,
+            LogsReport {
+                logs,
+                evidence,
+                joining,
+                is_first,
+            },
+        );
+    }
+
     fn note_evidence(&mut self, name: &Name, all: Vec<(Lineage, Remains, Evidence)>, is_first: bool) {
         let split = |(log, remains, evidence)| ((log, remains), (log, evidence));
         let (logs, evidence) = all.into_iter().map(split).unzip();
-        let joining = Some(Lineage(1));
+        let joining = Lineage(1);
         self.take(
             name,
             LogsReport {

@@ -140,10 +140,6 @@ pub struct DurableState {
     pub dismissed: Option<(usize, Operator)>,
 }
 
-/// The former name of [`DurableState`].
-#[deprecated(note = "use `DurableState`")]
-pub type Fold = DurableState;
-
 impl DurableState {
     /// The position of [`Cleared`] in a log that was restored together with its databases (N9). No lost tail has it.
     pub const NOTHING_LOST: u64 = 0;

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use super::{Coordinator, Effect, differs};
 use crate::{Decision, Heuristic, Lineage, Millis, Name, Outcome, Xid};
 
-/// What a scan tells the machine. These are not variants of [`super::Event`], because released programs match that.
+/// What a scan tells the machine.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum ResourceEvent {

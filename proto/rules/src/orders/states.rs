@@ -129,24 +129,3 @@ pub enum ManualDecisionState {
     /// The joined coordinator has another log, and can never send FORGET.
     Foreign,
 }
-
-/// The former name of [`AttemptState`].
-pub use AttemptState as TransactionAt;
-/// The former name of [`DrainState`].
-pub use DrainState as DoorAt;
-/// The former name of [`HeuristicState`].
-pub use HeuristicState as HeuristicAt;
-/// The former name of [`LogState`].
-pub use LogState as LogAt;
-/// The former name of [`ManualDecisionState`].
-pub use ManualDecisionState as ByHandAt;
-/// The former name of [`NameState`].
-pub use NameState as NameAt;
-/// The former name of [`QuarantineState`].
-pub use QuarantineState as NamelessAt;
-/// The former name of [`RecordState`].
-pub use RecordState as RecordAt;
-/// The former name of [`ResolveState`].
-pub use ResolveState as BranchAt;
-/// The former name of [`RetentionState`].
-pub use RetentionState as KeptAt;

@@ -9,6 +9,7 @@ mod script;
 mod sessions;
 mod table;
 
+use crate::Incarnation;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;

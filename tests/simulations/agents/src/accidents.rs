@@ -235,12 +235,7 @@ impl World {
         if is_retained || !self.was_replaced {
             return excuses;
         }
-        excuses.extend([
-            Excuse::PlainCopy,
-            Excuse::OlderAgent,
-            Excuse::SecondAccident,
-            Excuse::Expired,
-        ]);
+        excuses.extend([Excuse::PlainCopy, Excuse::SecondAccident, Excuse::Expired]);
         let rows = self.databases.iter().filter_map(|one| one.rows.0.get(&id.log));
         let mark = match self.accidents.0.gone_back {
             Some((database, log, mark)) if (database, log) == (at, id.log) => mark,
@@ -318,12 +313,7 @@ impl World {
                     self.see("doubt listed")
                 }
                 Some(_) => {
-                    let excuses = [
-                        Excuse::SlowAgent,
-                        Excuse::OlderAgent,
-                        Excuse::Expired,
-                        Excuse::PlainCopy,
-                    ];
+                    let excuses = [Excuse::SlowAgent, Excuse::Expired, Excuse::PlainCopy];
                     self.excuse(&excuses, "an intact database is doubted")?;
                 }
             }

@@ -155,8 +155,15 @@ impl World {
     /// What the database remembers of other logs than `own`. The neighbour's agents know whose they are.
     pub(crate) fn other_logs(&self, agent: usize, own: Lineage) -> LogsReport {
         let process = &self.agents[agent];
-        let (database, mut report) = (&self.databases[process.database], LogsReport::default());
-        let is_older = self.setup.has_older_agent && (process.server, process.database) == (0, 0);
+        let (database, mut report) = (
+            &self.databases[process.database],
+            LogsReport {
+                logs: Vec::new(),
+                evidence: Default::default(),
+                joining: own,
+                is_first: false,
+            },
+        );
         for (log, rows) in database.rows.0.iter().filter(|(log, _)| **log != own) {
             let of_log = |all: Vec<BranchId>| all.into_iter().filter(|id| id.log == *log).collect();
             let marks = database.marks_of(*log);
@@ -174,9 +181,8 @@ impl World {
                 is_closed: rows.closed_at == Some(rows.stored),
                 is_shared: process.server != 0,
             };
-            report.evidence.extend((!is_older).then_some((*log, evidence)));
+            report.evidence.insert(*log, evidence);
         }
-        report.joining = (!is_older).then_some(own);
         report
     }
 

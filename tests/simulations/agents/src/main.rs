@@ -137,9 +137,7 @@ impl Args {
                 settles: false,
                 shares_a_server: false,
                 attests: false,
-                has_older_agent: false,
                 has_broker: self.broker,
-                lists_commits: true,
                 plant: self.plant,
             };
             let budget = Budget {

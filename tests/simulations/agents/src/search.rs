@@ -22,11 +22,9 @@ pub(crate) fn simulate(
         has_neighbour: random.u8(..4) == 0,
         has_accidents: seed % 2 == 1,
         settles: seed % 4 == 1,
-        shares_a_server: seed % 16 == 11 && !seed.is_multiple_of(3) && seed % 14 != 1,
+        shares_a_server: seed % 16 == 11 && !seed.is_multiple_of(3),
         attests: seed % 2 == 1 && seed % 64 >= 32,
-        has_older_agent: seed % 14 == 1,
         has_broker: seed.is_multiple_of(3),
-        lists_commits: !seed.is_multiple_of(8),
         plant,
     };
     let budget = Budget {

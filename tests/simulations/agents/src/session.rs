@@ -150,7 +150,7 @@ impl World {
             database.marks.entry(log).or_default().low_water = write.stored.low_water;
             let rows = database.rows.0.entry(log).or_default();
             (rows.position, rows.stored) = (write.stored.position, Some(session.heard.0));
-            rows.coverage = write.coverage.unwrap_or_default();
+            rows.coverage = write.coverage;
             session.progress.note_written(&plan, write);
         }
         Ok(())
@@ -159,7 +159,7 @@ impl World {
     fn ask_release(&mut self, agent: usize, asked: &[BranchId], mark: Option<Floor>) -> Checked<Stage> {
         let (at, name) = (self.agents[agent].server, name(self.agents[agent].database));
         let Session { log, progress, .. } = self.own_session(agent);
-        let (log, stored, has_partners) = (*log, progress.stored(), progress.has_partners());
+        let (log, stored) = (*log, progress.stored());
         if self.has(Plant::IgnoreScans) {
             let empty = Scan {
                 after: Some(self.now),
@@ -178,14 +178,10 @@ impl World {
                 .iter()
                 .map(|id| (id.clone(), server.retained(&id.transaction_id))),
         );
-        let mut release = match has_partners {
-            _ if asked.is_empty() => Release::default(),
-            true => server.rule(self.now, |rules, facts| {
+        let mut release = match asked.is_empty() {
+            true => Release::default(),
+            false => server.rule(self.now, |rules, facts| {
                 rules.release(facts, &name, stored.low_water, &proofs)
-            }),
-            false => Release::of_unfinished(asked, |id| {
-                let mut open = server.machine.durable_state().open.values();
-                open.any(|one| one.outcome.transaction_id.as_str() == id)
             }),
         };
         if self.has(Plant::NoPartners) {
@@ -199,7 +195,7 @@ impl World {
             let is_taken = self.compare_logs(agent, logs, false)?;
             self.force_losses(at)?;
             closed = self.servers[at].rule(self.now, |rules, facts| rules.closed_logs(facts));
-            closed.retain(|_| has_partners && is_taken);
+            closed.retain(|_| is_taken);
         }
         Ok(Stage::Delete(
             release.split(asked, stored, mark),
@@ -224,7 +220,7 @@ impl World {
                 .iter()
                 .flat_map(|one| one.those(|one| one.state == State::Prepared && !one.was_disturbed));
             if self.broker.prepared().any(is_sibling) || prepared.any(|one| is_sibling(&one)) {
-                let excuses = [Excuse::OlderAgent, Excuse::Expired, Excuse::PlainCopy];
+                let excuses = [Excuse::Expired, Excuse::PlainCopy];
                 self.excuse(
                     &excuses,
                     "a proof was deleted while a branch of its transaction is prepared",

@@ -148,13 +148,8 @@ impl Sources<Ended> for Servers<'_> {
             .await
     }
 
-    async fn commits(
-        &mut self,
-        log: Lineage,
-        mark: Option<Floor>,
-        after: Option<Xid>,
-    ) -> Answered<Option<Page>> {
-        let lists = self.world.setup.lists_commits && !self.world.has(Plant::NewestOnly);
+    async fn commits(&mut self, log: Lineage, mark: Option<Floor>, after: Option<Xid>) -> Answered<Page> {
+        let lists = !self.world.has(Plant::NewestOnly);
         let list = |this: &mut Self| {
             // After a restart, the coordinator has an expired outcome again until it deletes it once more.
             // A copy that hides nothing yet is judged at its report, because a commit or a retirement may come first.
@@ -163,7 +158,13 @@ impl Sources<Ended> for Servers<'_> {
             {
                 this.world.excuse_expired(this.at(), acknowledged);
             }
-            Ok(lists.then(|| this.page(log, mark.unwrap_or_default(), after)))
+            Ok(match lists {
+                true => this.page(log, mark.unwrap_or_default(), after),
+                false => Page {
+                    commits: Vec::new(),
+                    next: None,
+                },
+            })
         };
         self.step(list).await
     }
@@ -173,14 +174,13 @@ impl Sources<Ended> for Servers<'_> {
             .await
     }
 
-    async fn report(&mut self, report: Report) -> Answered<Option<bool>> {
-        let mut answer = None;
-        while self.world.setup.lists_commits && answer.is_none() {
-            answer = self
-                .durably(|this| this.world.take_inventory(this.agent, &report, this.position))
-                .await?;
+    async fn report(&mut self, report: Report) -> Answered<bool> {
+        loop {
+            let take = |this: &mut Self| this.world.take_inventory(this.agent, &report, this.position);
+            if let Some(is_old_copy) = self.durably(take).await? {
+                return Ok(is_old_copy && !self.world.has(Plant::AdmitOldCopy));
+            }
         }
-        Ok(answer.map(|is_old_copy| is_old_copy && !self.world.has(Plant::AdmitOldCopy)))
     }
 }
 
@@ -247,20 +247,15 @@ impl Steps<Ended> for Servers<'_> {
         self.step(raise).await
     }
 
-    async fn report_other_logs(&mut self, is_first: bool) -> Answered<Option<Incarnation>> {
-        if !self.world.setup.has_accidents {
-            return Ok(None);
-        }
+    async fn report_other_logs(&mut self, is_first: bool) -> Answered<Incarnation> {
         let logs = self
             .step(|this| Ok(this.world.other_logs(this.agent, this.log)))
             .await?;
-        let has_evidence = logs.joining.is_some();
         let report = |this: &mut Self| {
             let is_taken = this.world.compare_logs(this.agent, logs, is_first)?;
             Ok(is_taken.then(|| this.server().machine.incarnation()))
         };
-        let start = self.durably(report).await?.ok_or(Ended::Unanswered)?;
-        Ok(has_evidence.then_some(start))
+        self.durably(report).await?.ok_or(Ended::Unanswered)
     }
 
     async fn hello(&mut self, hello: Hello) -> Answered<Incarnation> {

@@ -13,7 +13,6 @@ use crate::accidents::Accidents;
 use crate::attestations::Attested;
 use crate::broker::Broker;
 use crate::database::Database;
-use crate::excuses::Excuse;
 use crate::joining::Join;
 use crate::operator::Operator;
 use crate::reader::Reader;
@@ -139,12 +138,8 @@ pub(crate) struct Setup {
     pub(crate) shares_a_server: bool,
     /// Whether libraries attest their branches. That needs the sessions of a run with accidents.
     pub(crate) attests: bool,
-    /// Whether the first database's agent stores no partners.
-    pub(crate) has_older_agent: bool,
     /// Whether each transaction also has a branch in an XA resource.
     pub(crate) has_broker: bool,
-    /// `false` for a coordinator of a release without inventories.
-    pub(crate) lists_commits: bool,
     pub(crate) plant: Option<Plant>,
 }
 
@@ -287,9 +282,6 @@ impl World {
         };
         for server in 0..installations {
             (0..setup.databases).for_each(|database| world.start_agent(server, database));
-        }
-        if setup.has_older_agent {
-            world.note(Excuse::OlderAgent);
         }
         world
     }

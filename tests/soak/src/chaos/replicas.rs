@@ -54,7 +54,7 @@ impl Replicas {
                 let own = pki.issue(&format!("coordinator c{number}"))?;
                 launch = launch.tls(&own, &pki.of("operator admin"));
                 if postgres.is_none() {
-                    launch = launch.variable("COVENANT_ETCD__TLS_DIR", own.display());
+                    launch = launch.variable("COVENANT_CLUSTER__TLS_DIR", own.display());
                 }
             }
             let targets = std::iter::once(launch.address())
@@ -73,8 +73,8 @@ impl Replicas {
                 .argument("--init")
                 .argument(format!("--log={url}"))
                 .argument(format!("--advertise={scheme}://{}", own[0].address()))
-                .variable("COVENANT_ETCD__LEASE_MS", options.lease_ms)
-                .variable("COVENANT_ETCD__KEEP_BYTES", KEEP_BYTES);
+                .variable("COVENANT_CLUSTER__LEASE_MS", options.lease_ms)
+                .variable("COVENANT_CLUSTER__KEEP_BYTES", KEEP_BYTES);
             launches.push(launch);
             proxies.push(own);
         }

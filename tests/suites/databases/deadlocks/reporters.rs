@@ -101,7 +101,7 @@ async fn status_names_the_missing_right(databases: &Databases, name: &str, fix: 
 }
 
 async fn a_late_cancel_leaves_the_next_statement_alone(orders: &Database) -> Result<()> {
-    let connection = covenant_postgres::Connector::new(&orders.url())?
+    let connection = covenant_postgres_login::Connector::new(&orders.url())?
         .connect()
         .await?;
     let (mut holder, mut waiter) = (orders.session().await?, orders.session().await?);

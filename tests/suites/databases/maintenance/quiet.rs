@@ -219,7 +219,7 @@ async fn u3_the_wait_of_a_gate_is_no_edge_of_a_deadlock() -> Result<()> {
         let two = "SELECT 1 FROM pg_stat_activity WHERE query LIKE '%LOCK TABLE%' AND wait_event_type = 'Lock' \
             AND query_start < now() - interval '100 ms' HAVING count(*) = 2";
         eventually(async || has_rows(&site.orders, two).await).await?;
-        let connection = covenant_postgres::Connector::new(&site.orders.url())?
+        let connection = covenant_postgres_login::Connector::new(&site.orders.url())?
             .connect()
             .await?;
         let waits = covenant_postgres::locks::waits(&connection, |_| None).await?;

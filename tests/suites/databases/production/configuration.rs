@@ -280,7 +280,7 @@ async fn a_file_past_a_limit_or_with_a_log_in_clear_text_is_refused_in_printable
             r#""a\u001b[2J\u0007\rb" = 1"#.to_owned(),
             Some("unknown field `a [2J  b`"),
         ),
-        (remote.to_owned(), Some("etcd.insecure")),
+        (remote.to_owned(), Some("cluster.insecure")),
         (format!("{remote}cluster.insecure = true"), None),
         (format!("{remote}insecure = true"), None),
         (format!("{remote}cluster.tls_dir = 'pki'"), None),
@@ -299,5 +299,5 @@ async fn a_file_past_a_limit_or_with_a_log_in_clear_text_is_refused_in_printable
         }
     }
     let copy = covenant("log copy --from log --to etcd://etcd.invalid/log --yes").dir(&directory);
-    copy.exits(2).await?.says(&["etcd.insecure"])
+    copy.exits(2).await?.says(&["cluster.insecure"])
 }

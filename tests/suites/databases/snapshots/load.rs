@@ -12,9 +12,9 @@ async fn no_snapshot_has_a_wrong_sum_under_kills_and_takeovers_but_plain_queries
     let etcd = Etcd::start(1, "").await?;
     let on_etcd = |launch: Launch| {
         let launch = launch
-            .variable("COVENANT_ETCD__URL", etcd.url())
-            .variable("COVENANT_ETCD__CREATE", true);
-        launch.variable("COVENANT_ETCD__LEASE_MS", 3_000)
+            .variable("COVENANT_CLUSTER__URL", etcd.url())
+            .variable("COVENANT_CLUSTER__CREATE", true);
+        launch.variable("COVENANT_CLUSTER__LEASE_MS", 3_000)
     };
     let mut databases = bank(Setup {
         coordinator: Some(&on_etcd),

@@ -156,7 +156,7 @@ fn committed() -> Transaction {
 }
 
 /// What a coordinator without LockService answers.
-fn old() -> Answers {
+fn status() -> Answers {
     vec![("/GetStatus", Vec::new()), ("/ListParticipants", Vec::new())]
 }
 
@@ -184,7 +184,7 @@ fn answers() -> Answers {
         ("/DescribeTransaction", described.encode_to_vec()),
         ("/FindTransactions", found.encode_to_vec()),
     ];
-    [old(), new].concat()
+    [status(), new].concat()
 }
 
 /// For each card of the open page's tree, how many cards it hangs below.
@@ -278,17 +278,4 @@ async fn the_command_shows_a_thousand_waits_in_every_format() -> Result<()> {
         [1_000, 1, 2, 1]
     );
     Ok(())
-}
-
-#[tokio::test]
-async fn a_coordinator_without_lock_service_has_a_status_but_is_too_old_for_waits() -> Result<()> {
-    let url = coordinator(old()).await?;
-    let status = covenant("status -o json --endpoint").arg(&url).exits(0).await?;
-    status.json()?.has("lock_waits=null needs=[]")?;
-    assert_eq!(status.stderr, "");
-    covenant("waits --endpoint")
-        .arg(url)
-        .exits(2)
-        .await?
-        .says(&["too old to know about lock waits"])
 }

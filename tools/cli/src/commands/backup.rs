@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use covenant_client::{Error, Operators};
+use covenant_client::Operators;
 use covenant_proto::v1::ReportSiteBackupRequest;
 use covenant_site::Backup;
 use covenant_site::log_file::NewFile;
@@ -122,8 +122,7 @@ async fn report(operators: &Operators, next_within: Option<Duration>) {
     let next_within = next_within.and_then(|time| time.try_into().ok());
     let reported = operators.report_site_backup(ReportSiteBackupRequest { next_within }, READ_TIMEOUT);
     match reported.await {
-        // An older coordinator has no metric for it.
-        Ok(()) | Err(Error::WrongServer { .. }) => {}
+        Ok(()) => {}
         Err(error) => say(&format!(
             "warning: the backup is complete, but the coordinator has not stored that, so CovenantBackupLate may fire: {error}"
         )),

@@ -110,12 +110,6 @@ async fn lacked(link: &Link) -> Result<Vec<Object>, Error> {
             .list_lacked_databases(bounded(ListLackedDatabasesRequest {}, until))
             .await
             .map(|answer| answer.into_inner().databases)
-            .or_else(|status| {
-                // An older owner does not know the call, and an older standby refuses it.
-                let is_older = status.code() == tonic::Code::Unimplemented
-                    || Refusal::from_status(&status).is_some_and(|why| why.reason == "NOT_OWNER");
-                if is_older { Ok(Vec::new()) } else { Err(status) }
-            })
     };
     let shown = |one: &LackedDatabase| {
         Object::default()
@@ -128,7 +122,7 @@ async fn lacked(link: &Link) -> Result<Vec<Object>, Error> {
     Ok(link.ask(READ_TIMEOUT, call).await?.iter().map(shown).collect())
 }
 
-/// Sends the command, and returns the successor. It is forced only after a refusal, which an older owner never gives.
+/// Sends the command, and returns the successor. It is forced only after a refusal.
 async fn send(
     channel: Channel,
     request: HandOverRequest,

@@ -21,10 +21,10 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) async fn prepare(settings: &Settings) -> Result<JoinSet<()>, Failure> {
     let (config, process) = (&settings.config, &settings.process);
     check_directory(settings).await?;
-    if !config.etcd.is_on() || settings.init() != Init::Once {
+    if !config.cluster.is_on() || settings.init() != Init::Once {
         return Ok(JoinSet::new());
     }
-    let probe = Probe::new(&config.etcd).map_err(|error| cluster_failure(&error))?;
+    let probe = Probe::new(&config.cluster).map_err(|error| cluster_failure(&error))?;
     Ok(JoinSet::from_iter([create_in_store(probe, process.clone())]))
 }
 
@@ -32,7 +32,7 @@ pub(super) async fn prepare(settings: &Settings) -> Result<JoinSet<()>, Failure>
 pub(super) async fn check_directory(settings: &Settings) -> Result<(), Failure> {
     let (config, process) = (&settings.config, &settings.process);
     let path = process.init.check(&config.data_dir, settings.names_data_dir())?;
-    if settings.init() != Init::Once || config.etcd.is_on() || !lacks_store(&path) {
+    if settings.init() != Init::Once || config.cluster.is_on() || !lacks_store(&path) {
         return Ok(());
     }
     let lack = format!("there is no store in {}", path.display());

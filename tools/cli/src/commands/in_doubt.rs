@@ -80,11 +80,6 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             },
         );
     }
-    if page.is_partial {
-        say(
-            "this coordinator is too old to list branches that its log cannot decide; `covenant status` counts them",
-        );
-    }
     if page.undecidable.iter().any(|one| !one.quarantined) {
         say(
             "this log has no decision for the UNDECIDABLE branches. To see their ids and amounts, \

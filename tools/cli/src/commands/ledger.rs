@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use covenant_client::Link;
 use covenant_fault::Side;
-use covenant_ledger::{CHECKPOINT_RECORDS, Error, Ledger, LedgerService, OpenSpec, Options, Served};
+use covenant_ledger::{Backend, CHECKPOINT_RECORDS, Error, Ledger, LedgerService, OpenSpec, Options};
 use covenant_net::Gate;
 use covenant_participant::{AdminService, Config, Handle, JoinState, Monitor, Participant, Resource};
 use covenant_postgres::START_WAIT_MS;
@@ -284,7 +284,7 @@ async fn open_database(url: &str, start: &Start) -> Result<Opened<PostgresLedger
 
 /// Opens the accounts that are missing, and begins to join.
 #[expect(clippy::result_large_err, reason = "it runs once, at the start")]
-async fn join<L: Served>(
+async fn join<L: Backend>(
     start: &Start,
     ledger: L,
     resource: impl Resource,
@@ -303,14 +303,14 @@ async fn join<L: Served>(
 }
 
 /// Serves until a signal comes, then leaves the session. Fails if the participant's driver ends first.
-async fn serve(start: Start, opened: Opened<impl Served>) -> Result<(), Failure> {
+async fn serve(start: Start, opened: Opened<impl Backend>) -> Result<(), Failure> {
     let (name, handle) = (&start.args.name, &opened.handle);
     let listen = start.listener.local_addr().unwrap_or(start.args.listen);
     let (lineage, incarnation) = match &opened.store {
         Store::Directory(ledger) => (ledger.lineage(), ledger.incarnation()),
         Store::Database(database) => (database.lineage(), database.incarnation()),
     };
-    let backups = covenant_backup::Source::default();
+    let backups = covenant_coordinator::backup::Source::default();
     if let Store::Directory(ledger) = &opened.store {
         backups.offer(ledger.journal());
     }

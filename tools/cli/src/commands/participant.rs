@@ -120,7 +120,7 @@ async fn services(client: &Client) -> Result<Vec<Object>, Failure> {
         .status(Duration::from_secs(60), READ_TIMEOUT)
         .await?;
     if status.sagas.is_none() {
-        say("this coordinator does not list services; it is an older version, or has not opened its log yet");
+        say("this coordinator lists no services, because it has not opened its log yet");
     }
     Ok(lists::services(&status))
 }

@@ -80,7 +80,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     // An agent opens its next connection only after the last one has failed.
     let (connect, connections) =
         mpsc::channel(process.databases.len() + settings.config.sessions.max_participants);
-    let is_shared = settings.config.etcd.is_on();
+    let is_shared = settings.config.cluster.is_on();
     let agents = Running::new(Route::Local(connect), process.agents.clone(), is_shared);
     let databases = agents.plan(process.databases.clone())?;
     let _creating = first_start::prepare(&settings).await?;
@@ -117,7 +117,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         false => print_ready(about, "owner", page, BTreeMap::new()),
     };
     let stopped = stop.clone().wait();
-    config.etcd.create |= process.init == Init::Always;
+    config.cluster.create |= process.init == Init::Always;
     let (changes, retention) = watch::channel(config.retention.clone());
     setup.retention = Some(retention);
     reload_on_hangup(args.config, settings, gate, &agents, changes)?;

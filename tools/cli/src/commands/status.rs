@@ -5,7 +5,6 @@ use std::time::Duration;
 use covenant_kit::table::Table;
 use covenant_operator::procedure::next_step;
 use covenant_operator::waits;
-use covenant_proto::sentences::acceptance_command;
 
 use crate::args::{EndpointArgs, READ_TIMEOUT};
 use crate::exit::{Exit, Failure};
@@ -53,9 +52,8 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         .await
         .map_err(|error| {
             let mut failure = Failure::from(error);
-            failure
-                .next
-                .extend(acceptance_command(&failure.message).map(str::to_owned));
+            let accept = |at| format!("covenant log accept --endpoint {at} --reason WHY");
+            failure.next.extend(failure.metadata.get("accept_at").map(accept));
             failure
         })?;
     if args.recent {

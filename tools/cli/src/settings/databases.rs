@@ -1,7 +1,8 @@
 //! Reads where the databases are: from `NAME=URL` arguments, from their variable, or from tables of the configuration.
 
+use covenant_base::text_file;
 use covenant_database::{Database, MAX_DATABASES};
-use covenant_kit::{secrets, text_file};
+use covenant_kit::secrets;
 use covenant_rules::Name;
 use serde::{Deserialize, Serialize};
 

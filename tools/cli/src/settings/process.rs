@@ -140,7 +140,7 @@ impl Process {
         self.page.participants()?;
         self.agents.validate()?;
         match self.init {
-            Init::Once if config.etcd.create => Err("init is \"once\", so remove etcd.create".into()),
+            Init::Once if config.cluster.create => Err("init is \"once\", so remove cluster.create".into()),
             Init::Once if self.databases.is_empty() => Err(
                 "init is \"once\", which needs a database to tell a first start from a lost log; add one"
                     .into(),

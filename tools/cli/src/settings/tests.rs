@@ -115,7 +115,7 @@ fn the_file_says_what_the_flags_say_and_reads_back() {
         name = "{host}"
         init = "once"
         log_format = "json"
-        etcd.advertise = "https://{host}.example.org:7400"
+        cluster.advertise = "https://{host}.example.org:7400"
         page = { listen = "127.0.0.1:1", participants = ["a=http://127.0.0.1:2"] }
         agents.shared_with = ["0123456789abcdef0123456789abcdef"]
         databases."a.b" = { url = "postgres://shop:s3cret@db/orders" }
@@ -124,7 +124,7 @@ fn the_file_says_what_the_flags_say_and_reads_back() {
     let (mut settings, host) = (load(file.as_bytes(), "").unwrap(), whoami::hostname().unwrap());
     assert_eq!(settings.config.name, host);
     assert_eq!(
-        settings.config.etcd.advertise,
+        settings.config.cluster.advertise,
         format!("https://{host}.example.org:7400")
     );
     assert_eq!(settings.process.databases.len(), 3);
@@ -174,7 +174,7 @@ fn a_wrong_key_of_the_process_is_explained_and_shows_no_password() {
         ),
         ("init = true", "line 1 (\"init = true\")"),
         ("init = 'once'", "needs a database"),
-        ("init = 'once'\netcd.create = true", "remove etcd.create"),
+        ("init = 'once'\netcd.create = true", "remove cluster.create"),
         ("page.listen = '7480'", "page.listen"),
         ("page.participants = ['a']", "page.participants"),
         ("agents.shared_with = ['1']", "agents.shared_with"),
@@ -211,7 +211,7 @@ fn a_password_in_the_place_of_its_file_is_never_shown() {
     for password in ["hunter2", "xyzzy.plugh", "ab/cd+ef"] {
         for url in ["postgres://shop@db/orders", "mysql://shop@db/stock"] {
             let file = format!(
-                "etcd.password_file = '{password}'\ndatabases.a = {{ url = '{url}', password_file = '{password}' }}"
+                "cluster.password_file = '{password}'\ndatabases.a = {{ url = '{url}', password_file = '{password}' }}"
             );
             let mut settings = load(file.as_bytes(), "").unwrap();
             let refusal = settings.process.databases["a"].open("a").err().unwrap().message;

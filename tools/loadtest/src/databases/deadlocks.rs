@@ -9,7 +9,7 @@ use covenant_kit::object::Object;
 use covenant_kit::output::say;
 use covenant_kit::table::{Column, Table, column};
 use covenant_kit::temp_dir;
-use covenant_postgres_server::{Installed, Server};
+use covenant_servers::postgres::{Installed, Server};
 use covenant_sql::{Covenant, Error};
 use futures_util::future::try_join_all;
 use serde::Serialize;

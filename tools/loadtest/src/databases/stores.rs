@@ -3,8 +3,8 @@
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::temp_dir;
 use covenant_monitor::ProcessFigures;
-use covenant_mysql_server as mysql;
-use covenant_postgres_server::{Installed, Server};
+use covenant_servers::mysql;
+use covenant_servers::postgres::{Installed, Server};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use tempfile::TempDir;

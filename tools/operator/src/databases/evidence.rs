@@ -53,7 +53,7 @@ impl Evidence {
         let silent =
             BTreeSet::from_iter(silent.map(|one| format!("{} was not asked: {}", one.database, one.problem)));
         match self.0.is_empty() {
-            true => Some("the coordinator is too old to ask the databases".to_owned()),
+            true => Some("no database was asked".to_owned()),
             false => (!silent.is_empty()).then(|| Vec::from_iter(silent).join("; ")),
         }
     }

@@ -86,7 +86,7 @@ pub fn participant(one: &Participant) -> Object {
         .with("undecidable", one.undecidable)
 }
 
-/// The services that run the actions of sagas; none from an older coordinator.
+/// The services that run the actions of sagas.
 pub fn services(status: &GetStatusResponse) -> Vec<Object> {
     let services = status.sagas.iter().flat_map(|sagas| &sagas.services);
     services.map(service).collect()

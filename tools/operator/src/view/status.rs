@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, Table, column};
-use covenant_proto::sentences::Outage;
 use covenant_proto::v1;
+use covenant_proto::v1::Outage;
 use serde_json::json;
 
 use super::{database, in_doubt, lineage, lists, state, strip, text, time, xid};
@@ -256,7 +256,7 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
         ),
         ("UNDECIDABLE", ..) => in_doubt::ASK_PARTICIPANT.to_owned(),
         ("COMMITS_LOST" | "LOG_REPLACED", ..) => format!("covenant reconcile{endpoint}"),
-        ("DATABASE_UNAVAILABLE", _, name) => match Outage::of(need) {
+        ("DATABASE_UNAVAILABLE", _, name) => match need.outage() {
             Outage::ScanFailed => format!("covenant in-doubt {}{endpoint}", option("--participant", name)),
             Outage::OtherCopy => "covenant explain COMMITS_LOST".to_owned(),
             _ => "covenant database check URL".to_owned(),

@@ -13,7 +13,7 @@ use covenant_client::v1::{
 };
 use covenant_client::{Client, Error, bounded};
 use covenant_kit::READ_TIMEOUT;
-use covenant_kit::exit::{Failure, WRONG_SERVER};
+use covenant_kit::exit::Failure;
 
 use crate::search;
 use graph::Graph;
@@ -71,9 +71,9 @@ pub struct Waits {
 }
 
 impl Waits {
-    /// Asks the coordinator. It fails if the coordinator is too old, or if the filter names an unknown participant.
+    /// Asks the coordinator. It fails if the filter names an unknown participant.
     pub async fn read(client: &Client, filter: Filter<'_>) -> Result<Self, Failure> {
-        let (mut found, operators) = (Self::of(list(client).await?, filter), client.operators());
+        let (mut found, operators) = (Self::of(ask(client).await?, filter), client.operators());
         let reports = |name: &str| found.reporters.iter().any(|one| one.participant == name);
         // A mistyped name must not look like a database where nobody waits.
         if !filter.participant.is_empty() && !reports(filter.participant) {
@@ -144,15 +144,4 @@ async fn ask(client: &Client) -> Result<ListWaitsResponse, Error> {
         service.list_waits(bounded(ListWaitsRequest {}, until)).await
     };
     Ok(client.link().ask(READ_TIMEOUT, call).await?.into_inner())
-}
-
-async fn list(client: &Client) -> Result<ListWaitsResponse, Failure> {
-    match ask(client).await {
-        Err(Error::WrongServer { endpoint }) if client.participants(1, "", READ_TIMEOUT).await.is_ok() => {
-            let why =
-                format!("the coordinator at {endpoint} is too old to know about lock waits; upgrade it");
-            Err(Failure::usage(WRONG_SERVER, why))
-        }
-        answer => Ok(answer?),
-    }
 }

@@ -21,10 +21,9 @@ const PROBLEMS: &[Column] = &[
     column("NEXT", "next"),
 ];
 
-/// The lock waits; `None` if the coordinator is too old to know them, or if the caller's role may not list them.
+/// The lock waits; `None` if the caller's role may not list them.
 pub async fn read(client: &Client) -> Result<Option<ListWaitsResponse>, Error> {
     match super::ask(client).await {
-        Err(Error::WrongServer { .. }) => Ok(None),
         Err(Error::Refused(refusal)) if refusal.kind == RefusalKind::Other(Code::PermissionDenied) => {
             Ok(None)
         }

@@ -379,7 +379,7 @@ async fn correct(visit: &Visit) -> Result<Vec<Step>> {
         .iter()
         .filter(|one| json!(one)["correction"] == id)
         .flat_map(|one| &one.next);
-    let words = proposed.find_map(|next| match Advice::of(next) {
+    let words = proposed.find_map(|next| match next {
         Advice::Transfer(arguments) => shlex::split(arguments),
         _ => None,
     });

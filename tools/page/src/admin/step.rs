@@ -9,7 +9,6 @@ use covenant_notify::{Notification, State};
 use covenant_operator::branches::{self, Action};
 use covenant_operator::databases::manual;
 use covenant_operator::orders::{self, COMMAND_TIMEOUT, Terms};
-use covenant_proto::sentences::is_about_consumer;
 
 use crate::fields::Fields;
 use crate::session::Session;
@@ -166,8 +165,9 @@ impl Step {
         let mut from = self.etag.parse().map_err(|_| changed())?;
         loop {
             let entries = audit::entries(session, None, from, 100).await?;
-            let mut commands = entries.iter().flat_map(|one| &one.order);
-            let is_moved = commands.any(|one| is_about_consumer(&one.order, &one.before, &self.subject));
+            // 0.1.6 names no subject, so any of its commands may have moved the consumer.
+            let mut subjects = entries.iter().map(|one| one.subject.as_ref());
+            let is_moved = subjects.any(|one| one.is_none_or(|one| one.consumer == self.subject));
             if is_moved || entries.is_empty() {
                 return Ok(is_moved);
             }

@@ -18,7 +18,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page> {
         (count, _) => page.verdict("bad", format!("Entries that need an operator: {count}.")),
     };
     let findings = report.differences.iter().map(|one| {
-        let next = one.next.iter().map(|next| Piece::Code(next.clone()));
+        let next = one.next.iter().map(|next| Piece::Code(next.to_string()));
         row_with("difference", DIFFERENCES, one, next.collect())
     });
     let findings = Section::new("Findings").table(findings, "");

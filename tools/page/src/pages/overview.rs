@@ -7,7 +7,6 @@ use covenant_kit::table::column;
 use covenant_operator::databases::InDoubt;
 use covenant_operator::procedure::next_step;
 use covenant_operator::view::{self, status};
-use covenant_proto::sentences;
 use futures_util::future::join_all;
 
 use super::{ask_participants, databases, in_doubt, needs, nothing, participants};
@@ -144,7 +143,7 @@ fn members(visit: &Visit, status: &GetStatusResponse) -> Vec<Row> {
 
 async fn down(visit: &Visit, failure: &Failure) -> Page {
     let (title, advice, alert) = match &*failure.code {
-        "NOT_OWNER" if sentences::awaits_acceptance(&failure.message) => (
+        "NOT_OWNER" if failure.metadata.contains_key("accept_at") => (
             "The log needs an operator",
             "Its database has failed over, was restored or is a clone. Nothing is decided until you run the command below.",
             "CovenantNoOwner",

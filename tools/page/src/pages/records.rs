@@ -120,7 +120,14 @@ pub(super) async fn audit(visit: &Visit) -> Result<Page> {
     let first = end.saturating_sub(PAGE_SIZE.into());
     let entries = entries(session, at, first, PAGE_SIZE).await?;
     let older = entries.iter().rev().filter(|one| one.number < end);
-    let rows = older.map(|one| row("audit", audit::COLUMNS, audit::EntryView::of(one, "")));
+    let rows = older.map(|one| {
+        let is_of_saga = one
+            .subject
+            .as_ref()
+            .is_some_and(|about| !about.saga_id.is_empty());
+        let kind = if is_of_saga { "audit of a saga" } else { "audit" };
+        row(kind, audit::COLUMNS, audit::EntryView::of(one, ""))
+    });
     let next = if first > 0 {
         first.to_string()
     } else {
@@ -154,12 +161,12 @@ pub(super) async fn books(visit: &Visit) -> Result<Page> {
             ("id", &*cell(&json!(one)["correction"])),
             ("since", visit.query.get("since").trim()),
         ];
-        let next = one.next.iter().flat_map(|next| match Advice::of(next) {
+        let next = one.next.iter().flat_map(|next| match next {
             Advice::Transfer(_) => buttons(visit, "correct", &about).pieces,
-            Advice::Heuristic => {
+            Advice::Heuristic(_) => {
                 vec![Piece::link("Then forget the heuristic", "/heuristics")]
             }
-            Advice::Other => vec![Piece::Note(next.clone())],
+            Advice::Other(line) => vec![Piece::Note(line.clone())],
         });
         row_with("difference", covenant_reconcile::DIFFERENCES, one, next.collect())
     });

@@ -58,7 +58,12 @@ fn each_difference_comes_with_the_transfer_that_settles_it_if_there_is_one() {
         (missing(None, 0, false), vec![]),
     ] {
         one.settle_by(one.correction(1).unwrap(), "");
-        assert_eq!(one.next, expected, "{}", one.detail);
+        assert_eq!(
+            Vec::from_iter(one.next.iter().map(ToString::to_string)),
+            expected,
+            "{}",
+            one.detail
+        );
     }
     assert!(missing(None, 0, true).detail.contains("ask its caller"));
     assert!(missing(None, 0, false).detail.contains("name its other ledgers"));
@@ -70,8 +75,11 @@ fn what_may_be_settled_comes_with_the_entries_to_look_at_and_without_a_transfer(
     one.look_first("correction:b:T", Some("http://b:1"));
     one.then_forget("");
     assert_eq!((one.correction, one.next.len()), (None, 2));
-    assert_eq!(one.next[0], "covenant entries --ledger http://b:1 --account bob");
-    assert!(one.next[1].starts_with("covenant heuristic forget "));
+    assert_eq!(
+        one.next[0].to_string(),
+        "covenant entries --ledger http://b:1 --account bob"
+    );
+    assert!(one.next[1].to_string().starts_with("covenant heuristic forget "));
 }
 
 #[test]

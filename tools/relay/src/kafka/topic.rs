@@ -1,7 +1,6 @@
 //! Parses the address of a topic and the operator's properties, and makes Kafka clients from them.
 
 use std::collections::BTreeMap;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
@@ -32,10 +31,6 @@ pub struct KafkaTopic {
     /// The properties with which a client was last made.
     usable: Arc<Mutex<Option<Arc<Properties>>>>,
 }
-
-// The released type had both traits. Only the parser in `Secret` lacks them, and it keeps no state.
-impl UnwindSafe for KafkaTopic {}
-impl RefUnwindSafe for KafkaTopic {}
 
 /// The operator's properties, and when the certificates and keys that they name were modified. A client reads both
 /// only once, so it must be replaced when they change.

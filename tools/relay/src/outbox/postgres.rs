@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use covenant_postgres::{Check, Connection, Connector, Error as Failed, Purpose, SILENCE_MS, SessionLock};
+use covenant_postgres::{Check, Connection, Error as Failed, Purpose, SILENCE_MS, SessionLock};
+use covenant_postgres_login::Connector;
 use tokio::time::Instant;
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
@@ -34,7 +35,7 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(url: &str, purpose: Purpose) -> Result<Self, Error> {
-        let connector = Connector::new(url).map_err(unusable)?;
+        let connector = Connector::new(url).map_err(|why| unusable(Failed::from(why)))?;
         let config = connector.config().clone();
         Ok(Self {
             connector,
@@ -91,7 +92,7 @@ impl Session {
         };
         let limit_ms = self.limits_ms.get(query).copied().unwrap_or(FIRST_LIMIT_MS);
         let began = Instant::now();
-        let rows = self.connector.watch(limit_ms, run).await;
+        let rows = covenant_postgres::watch(&self.connector, limit_ms, run).await;
         if matches!(rows, Err(Failed::Unanswered { .. })) {
             self.limits_ms
                 .insert(query.into(), LAST_LIMIT_MS.min(2 * limit_ms));

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use covenant_client::{Client, UnixMillis};
-use covenant_mysql_server::Installed;
+use covenant_servers::mysql::Installed;
 use futures_util::future::try_join_all;
 use tokio::net::TcpSocket;
 use tokio::sync::{Mutex, MutexGuard};

@@ -74,9 +74,9 @@ impl Chain {
         self.fault.is_none()
     }
 
-    /// Checks a line of an export, which may begin at any entry. A byte order mark and blank lines are ignored.
+    /// Checks a line of an export, which may begin at any entry. Blank lines are ignored.
     pub(super) fn take_line(&mut self, number: usize, line: &str) {
-        let line = line.trim_start_matches('\u{feff}').trim();
+        let line = line.trim();
         match serde_json::from_str(line) {
             Ok(entry) => self.check(&entry),
             Err(_) if line.is_empty() => {}
@@ -219,6 +219,7 @@ mod tests {
             let previous = hex(&hash);
             hash = chain_hash(&hash, &order.encode_to_vec());
             let entry = AuditEntry {
+                subject: None,
                 number,
                 hash: hash.to_vec().into(),
                 order: Some(order),
@@ -243,7 +244,7 @@ mod tests {
             assert_eq!(report.entries, 5 - from as u64);
         }
         assert!(!verified(&[], None).intact, "an empty export proves nothing");
-        assert!(verified(&[format!("\u{feff}{}\r\n", lines[0]), "\r\n".into()], None).intact);
+        assert!(verified(&[format!("{}\r\n", lines[0]), "\r\n".into()], None).intact);
         assert!(verified(&["{\0".into()], None).fault.unwrap().contains("UTF-16"));
     }
 

@@ -176,11 +176,12 @@ async fn verify(args: VerifyArgs) -> Result<Exit, Failure> {
 fn read(file: &Path, chain: &mut Chain) -> Result<(), Failure> {
     let unreadable =
         |error: std::io::Error| Failure::usage("AUDIT_FILE", format!("{}: {error}", file.display()));
-    let mut reader: Box<dyn BufRead> = if file.as_os_str() == "-" {
+    let source: Box<dyn Read> = if file.as_os_str() == "-" {
         Box::new(stdin().lock())
     } else {
-        Box::new(BufReader::new(File::open(file).map_err(unreadable)?))
+        Box::new(File::open(file).map_err(unreadable)?)
     };
+    let mut reader = BufReader::new(covenant_base::text_file::stream(source));
     for number in 1.. {
         let mut line = Vec::new();
         let read = (&mut reader).take(MAX_LINE_BYTES).read_until(b'\n', &mut line);

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use covenant_base::text_file;
 use covenant_client::{from_timestamp, unix_now};
-use covenant_kit::text_file;
 use covenant_operator::databases::manual;
 use covenant_proto::v1::LocalBranch;
 use prost_types::Timestamp;

@@ -64,7 +64,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         ("certificates", Some(certificates(&settings.config))),
         ("disk", Some(disk)),
         (
-            if settings.config.etcd.is_postgres() {
+            if settings.config.cluster.is_postgres() {
                 "log"
             } else {
                 "etcd"
@@ -134,12 +134,12 @@ fn certificates(config: &Config) -> Checked {
         listen: config.listen,
         credentials: credentials.clone(),
     };
-    let address = config.etcd.is_on().then(|| about.address(&config.etcd));
+    let address = config.cluster.is_on().then(|| about.address(&config.cluster));
     let address = address.transpose().map_err(|error| cluster_failure(&error))?;
     let insecure = "insecure is true, so everybody who can connect has all rights";
     let mut warnings = Vec::from_iter(config.insecure.then(|| insecure.to_owned()));
-    if config.etcd.is_exposed() {
-        warnings.push("the connection to etcd is plaintext; set etcd.tls_dir".to_owned());
+    if config.cluster.is_exposed() {
+        warnings.push("the connection to etcd is plaintext; set cluster.tls_dir".to_owned());
     }
     let Some(own) = credentials.certificate() else {
         return Ok(("TLS is off".to_owned(), warnings));
@@ -166,7 +166,7 @@ fn certificates(config: &Config) -> Checked {
 }
 
 async fn disk(settings: &Settings) -> Checked {
-    let (path, is_shared) = (&settings.config.data_dir, settings.config.etcd.is_on());
+    let (path, is_shared) = (&settings.config.data_dir, settings.config.cluster.is_on());
     covenant_journal::check_directory(path, if is_shared { REPLICA_ROLE } else { "coordinator" }).map_err(
         |error| {
             let error = match is_shared {
@@ -193,16 +193,16 @@ async fn disk(settings: &Settings) -> Checked {
 }
 
 async fn store(settings: &Settings) -> Option<Checked> {
-    let (etcd, process) = (&settings.config.etcd, &settings.process);
+    let (cluster, process) = (&settings.config.cluster, &settings.process);
     let check = async {
-        let probe = Probe::new(etcd).map_err(|error| cluster_failure(&error))?;
+        let probe = Probe::new(cluster).map_err(|error| cluster_failure(&error))?;
         let has_log = probe.has_log().await.map_err(|error| cluster_failure(&error))?;
         let (url, warnings) = (probe.url(), probe.warnings().await);
         match settings.init() {
             _ if has_log => return Ok((format!("{url} has a log"), warnings)),
             Init::Once => first_start::check_store(url, process).await?,
             Init::Always => {}
-            Init::Auto | Init::Never if etcd.create => {}
+            Init::Auto | Init::Never if cluster.create => {}
             Init::Auto | Init::Never => {
                 let way = "For a new cluster, give --init; otherwise correct its URL";
                 return Err(refused(format!("{url} has no log. {way}")));
@@ -210,14 +210,14 @@ async fn store(settings: &Settings) -> Option<Checked> {
         }
         Ok((format!("{url} will get a new log"), warnings))
     };
-    match etcd.is_on() {
+    match cluster.is_on() {
         true => Some(check.await),
         false => None,
     }
 }
 
 async fn databases(settings: &Settings) -> Vec<(String, Checked)> {
-    let (own, cluster) = (&settings.process.databases, &settings.config.etcd);
+    let (own, cluster) = (&settings.process.databases, &settings.config.cluster);
     // The check of the store says why it cannot be read.
     let probe = Probe::new(cluster).ok().filter(|_| cluster.is_on());
     let of_log = OptionFuture::from(probe.as_ref().map(Probe::databases)).await;

@@ -1,8 +1,10 @@
 //! `covenant database query`: runs one read-only query in each of several databases, at one moment.
 
+use std::iter::once;
+
+use covenant_base::text_file;
 use covenant_database::snapshot::{Reader, Rows};
-use covenant_kit::table::csv_cell;
-use covenant_kit::text_file;
+use covenant_kit::csv::{self, Cell};
 use covenant_site::databases::failed;
 use futures_util::future::{join_all, try_join_all};
 use serde::Serialize;
@@ -167,7 +169,6 @@ fn table(answer: &Answer) -> Table {
     table
 }
 
-/// NULL is an empty field, and the empty text is two quotes, as in PostgreSQL's CSV.
 fn csv(answers: &[Answer]) -> String {
     // A name that one result has twice gets two columns.
     let keys = |answer: &Answer| {
@@ -185,25 +186,23 @@ fn csv(answers: &[Answer]) -> String {
             all.push(key);
         }
     }
-    let cell = |value: Option<&String>| match value {
-        None => ",".to_owned(),
-        Some(text) if text.is_empty() => ",\"\"".to_owned(),
-        // A negative number is no formula.
-        Some(text) if !text.starts_with('+') && text.parse().is_ok_and(f64::is_finite) => format!(",{text}"),
-        Some(text) => format!(",{}", csv_cell(text)),
-    };
-    let mut text = format!(
-        "database{}\r\n",
-        String::from_iter(all.iter().map(|(name, _)| cell(Some(name))))
-    );
-    for answer in answers {
-        let own = keys(answer);
-        let places = Vec::from_iter(all.iter().map(|key| own.iter().position(|one| one == key)));
-        for row in &answer.rows {
-            text += &csv_cell(&answer.database);
-            text.extend(places.iter().map(|at| cell(at.and_then(|at| row[at].as_ref()))));
-            text += "\r\n";
+    fn cell(value: Option<&String>) -> Cell<'_> {
+        match value {
+            None => Cell::Null,
+            Some(text) if !text.starts_with('+') && text.parse().is_ok_and(f64::is_finite) => {
+                Cell::Number(text)
+            }
+            Some(text) => Cell::Text(text),
         }
     }
-    text
+    let header = once(Cell::Text("database")).chain(all.iter().map(|(name, _)| cell(Some(name))));
+    let rows = answers.iter().flat_map(|answer| {
+        let own = keys(answer);
+        let places = Vec::from_iter(all.iter().map(|key| own.iter().position(|one| one == key)));
+        answer.rows.iter().map(move |row| {
+            let cells = places.iter().map(|at| cell(at.and_then(|at| row[at].as_ref())));
+            once(Cell::Text(&answer.database)).chain(cells).collect()
+        })
+    });
+    csv::write(once(header.collect()).chain(rows))
 }

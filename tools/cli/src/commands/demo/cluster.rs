@@ -8,7 +8,7 @@ use covenant_kit::child::{self, Child, START_TIMEOUT};
 use covenant_kit::object::Object;
 use covenant_kit::temp_dir;
 use covenant_notify::Store;
-use covenant_postgres_server::Server;
+use covenant_servers::postgres::Server;
 use tempfile::TempDir;
 
 use super::ledger_kind::Kind;

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use clap::ValueEnum;
 use covenant_kit::child::{command, covenant};
-use covenant_postgres_server::{Installed, Server};
+use covenant_servers::postgres::{Installed, Server};
 
 use crate::exit::{Exit, Failure};
 

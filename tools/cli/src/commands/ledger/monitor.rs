@@ -39,7 +39,7 @@ impl LedgerMonitor {
 
     pub(super) fn of_database(url: &str) -> Self {
         // Opening the database explains an address that does not parse.
-        let connector = covenant_postgres::Connector::new(url);
+        let connector = covenant_postgres_login::Connector::new(url);
         let address = connector.map(|one| one.config().clone()).unwrap_or_default();
         let host = address
             .get_hosts()

@@ -90,7 +90,7 @@ pub(super) async fn run(mut args: Args) -> Result<Exit, Failure> {
     for (place, is_inward) in [(&mut args.from, false), (&mut args.to, true)] {
         if place.contains("://") {
             secrets::hide(place);
-            let copier = Copier::new(ConfigArgs::etcd(args.config.clone(), place)?);
+            let copier = Copier::new(ConfigArgs::cluster(args.config.clone(), place)?);
             let copier = Arc::new(copier.map_err(|error| cluster_failure(&error))?);
             // From here on it is only shown and audited, so it must have no password.
             copier.url().clone_into(place);
@@ -217,7 +217,7 @@ async fn relocate(
             copier.move_out(&directory, audit)?;
         } else if !copier.move_in(&directory, audit, mebibytes("uploaded"))? {
             say(
-                "the log is larger than etcd.keep_bytes, so only this directory has its history: \
+                "the log is larger than cluster.keep_bytes, so only this directory has its history: \
                  start its coordinator first, and the others will copy the log from it",
             );
         }

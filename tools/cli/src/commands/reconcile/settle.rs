@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use covenant_base::text_file;
 use covenant_client::v1::{SettleLossesRequest, Settlement};
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, column};
-use covenant_kit::text_file;
 
 use crate::admin::{AdminArgs, answered};
 use crate::args::{EndpointArgs, READ_TIMEOUT};

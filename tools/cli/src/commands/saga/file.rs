@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
+use covenant_base::text_file;
 use covenant_client::v1::{SagaDefinition, SagaStep, StepWork};
-use covenant_kit::text_file;
 use covenant_saga::draft::{Undo, step_kind};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -56,8 +56,6 @@ struct Step {
 /// What a file defines.
 pub(super) struct Read {
     pub(super) definition: SagaDefinition,
-    /// What earlier versions made of the same file, if that differs. They shortened numbers such as `10.50`.
-    pub(super) earlier: Option<SagaDefinition>,
     /// Whether the definition has the saga's id in it.
     pub(super) has_id: bool,
     source: String,
@@ -83,18 +81,14 @@ pub(super) fn read(path: &str, set: &SetArgs, id: &str) -> Result<Read, Failure>
         let names = file.steps.iter().map(|step| step.value.name.clone()).collect();
         let has_http = file.steps.iter().any(|step| step.value.has_http());
         let scope = scope(&file.inputs, &source, set, ("saga.id", id), names, has_http)?;
-        let payloads = |shortens_numbers| Payloads {
-            source: &source,
-            shortens_numbers,
-            scope: &scope,
-        };
-        let definition = build(file, payloads(false))?;
-        let earlier =
-            (!scope.has_placeholders()).then(|| build(parse(&source, "saga check")?, payloads(true)));
+        let definition = build(
+            file,
+            Payloads {
+                source: &source,
+                scope: &scope,
+            },
+        )?;
         Ok(Read {
-            earlier: earlier
-                .and_then(Result::ok)
-                .filter(|earlier| *earlier != definition),
             definition,
             has_id: scope.has_used_id(),
             source,
@@ -113,7 +107,6 @@ pub(crate) fn read_transaction(path: &str, set: &SetArgs, id: &str) -> Result<St
         let scope = scope(&work.inputs.take(), &source, set, ("transaction.id", id), BTreeSet::new(), work.is_http())?;
         let work = work.build(Payloads {
             source: &source,
-            shortens_numbers: false,
             scope: &scope,
         })?;
         if work.action.is_some() || work.branches.is_empty() {

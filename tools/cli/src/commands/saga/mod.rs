@@ -16,7 +16,6 @@ mod resume;
 mod start;
 mod stored;
 mod value;
-mod version;
 mod view;
 mod work;
 

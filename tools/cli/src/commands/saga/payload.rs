@@ -24,8 +24,6 @@ pub(super) enum Node {
 #[derive(Clone, Copy)]
 pub(super) struct Payloads<'a> {
     pub(super) source: &'a str,
-    /// Writes `10.50` as `10.5`, as earlier versions did. It serves only to recognise the sagas that they started.
-    pub(super) shortens_numbers: bool,
     pub(super) scope: &'a Scope,
 }
 
@@ -59,7 +57,7 @@ impl Payloads<'_> {
     fn json(self, key: &str, json: &Json) -> Result<String, String> {
         let joined = |parts: Result<Vec<String>, String>| parts.map(|parts| parts.join(","));
         Ok(match &json.value {
-            Node::Scalar(number @ Value::Number(_)) => self.number(key, json, number)?,
+            Node::Scalar(Value::Number(_)) => self.number(key, json)?,
             Node::Scalar(other) => other.to_string(),
             Node::List(items) => format!(
                 "[{}]",
@@ -74,7 +72,7 @@ impl Payloads<'_> {
         })
     }
 
-    fn number(self, key: &str, json: &Json, number: &Value) -> Result<String, String> {
+    fn number(self, key: &str, json: &Json) -> Result<String, String> {
         let written = in_source(self.source, json);
         // YAML also reads 007, +6681, 0x1F and 1_000 as numbers, which would change an id or a telephone number.
         if written.starts_with('"') || serde_json::from_str::<IgnoredAny>(written).is_err() {
@@ -84,11 +82,7 @@ impl Payloads<'_> {
                 json.defined.line()
             ));
         }
-        let has_fraction = number.as_f64().is_some_and(|number| number.fract() != 0.0);
-        Ok(match self.shortens_numbers && has_fraction {
-            true => number.to_string(),
-            false => written.to_owned(),
-        })
+        Ok(written.to_owned())
     }
 }
 
@@ -103,7 +97,6 @@ fn in_source<'a>(source: &'a str, json: &Json) -> &'a str {
 pub(super) fn as_written(source: &str, key: &str, json: &Json) -> Result<String, String> {
     let payloads = Payloads {
         source,
-        shortens_numbers: false,
         scope: &Scope::default(),
     };
     match &json.value {

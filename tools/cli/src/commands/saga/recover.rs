@@ -8,7 +8,7 @@ use covenant_kit::object::Object;
 use covenant_kit::progress::Progress;
 use covenant_kit::table::{Column, column};
 
-use super::{SetArgs, command, file, saga_id, version};
+use super::{SetArgs, command, file, saga_id};
 use crate::admin::{AdminCommandArgs, COMMAND_TIMEOUT, answered};
 use crate::exit::{Exit, Failure};
 use crate::output::say;
@@ -93,7 +93,6 @@ impl Args {
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let (endpoint, confirm) = (&args.common.endpoint, &args.common.admin.confirm);
     let (requests, client) = (args.dry_runs()?, endpoint.client()?);
-    version::check(&client, requests.values().flat_map(|one| &one.definition)).await?;
     let (sagas, progress) = (client.sagas(), Progress::default());
     let (mut rows, mut lost, mut exit) = (Vec::new(), Vec::new(), Exit::Done);
     for (id, request) in requests {

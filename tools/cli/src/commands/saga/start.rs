@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use covenant_client::v1::{Saga, SagaDefinition, StartSagaRequest, StartStoredSagaRequest};
+use covenant_client::v1::{Saga, StartSagaRequest, StartStoredSagaRequest};
 use covenant_client::{Sagas, TraceContext, UnixMillis, to_timestamp, unix_now};
 use covenant_kit::progress::Progress;
 
 use super::inspect::{GetArgs, follow, is_settled};
-use super::{SetArgs, command, file, saga_id, stored, version, view};
+use super::{SetArgs, command, file, saga_id, stored, view};
 use crate::admin::{COMMAND_TIMEOUT, answered};
 use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
@@ -46,8 +46,7 @@ pub(crate) struct Args {
 }
 
 enum Source {
-    /// With what earlier versions made of the same file, if that differs.
-    File(StartSagaRequest, Option<SagaDefinition>),
+    File(StartSagaRequest),
     Stored(StartStoredSagaRequest),
 }
 
@@ -65,7 +64,7 @@ impl Source {
                 wait: false,
                 trace,
             };
-            return Ok(Self::File(request, read.earlier));
+            return Ok(Self::File(request));
         }
         let wrong = |why: String| Failure::usage("INVALID_ARGUMENT", why);
         let (name, version) = stored::label(&args.file).map_err(wrong)?;
@@ -83,19 +82,9 @@ impl Source {
     }
 
     async fn start(self, sagas: &Sagas, again: &str) -> Result<Saga, Failure> {
-        let (mut request, earlier) = match self {
-            Self::Stored(request) => {
-                return answered(again, sagas.start_stored(&request, COMMAND_TIMEOUT)).await;
-            }
-            Self::File(request, earlier) => (request, earlier),
-        };
-        match answered(again, sagas.start(&request, COMMAND_TIMEOUT)).await {
-            // The id exists with another definition, so an earlier version may have started it from this file.
-            Err(failure) if failure.exit == Exit::Negative && earlier.is_some() => {
-                request.definition = earlier;
-                answered(again, sagas.start(&request, COMMAND_TIMEOUT)).await
-            }
-            started => started,
+        match self {
+            Self::File(request) => answered(again, sagas.start(&request, COMMAND_TIMEOUT)).await,
+            Self::Stored(request) => answered(again, sagas.start_stored(&request, COMMAND_TIMEOUT)).await,
         }
     }
 }
@@ -108,9 +97,6 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let created = args.created.unwrap_or_else(unix_now);
     let source = Source::of(&args, &id, created)?;
     let client = args.endpoint.client()?;
-    if let Source::File(request, _) = &source {
-        version::check(&client, &request.definition).await?;
-    }
     let (sagas, stop) = (client.sagas(), Stop::on_signal()?);
     let created = time_text(created);
     say(&format!("saga {}, created {created}", quoted(&id)));

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::path::Path;
 
-use covenant_mysql_server as mysql;
-use covenant_postgres_server as postgres;
+use covenant_servers::mysql;
+use covenant_servers::postgres;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Opts};
 use tokio_postgres::{NoTls, SimpleQueryMessage};

@@ -24,7 +24,7 @@ class ClusterTest {
             + (etcd + " --advertise-client-urls http://" + etcd),
         log);
     Servers.until("etcd is ready", () -> Files.readString(log).contains("ready to serve client"));
-    Files.writeString(servers.directory.resolve("config"), "[etcd]\nlease_ms = " + leaseMs);
+    Files.writeString(servers.directory.resolve("config"), "[cluster]\nlease_ms = " + leaseMs);
     return "--init --config config --log etcd://" + etcd + " --name ";
   }
 
