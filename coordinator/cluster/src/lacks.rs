@@ -22,7 +22,7 @@ pub enum Access {
 pub type Databases = BTreeMap<String, Access>;
 
 /// The identities of a log's databases, by name.
-pub type Identities = BTreeMap<String, String>;
+pub(crate) type Identities = BTreeMap<String, String>;
 
 /// What a standby with these databases lacks. The result does not name the standby.
 pub(crate) fn compare(own: &Databases, of_owner: &Databases) -> Vec<LackedDatabase> {

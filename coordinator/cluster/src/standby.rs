@@ -308,11 +308,8 @@ impl Member {
         let owner = self.next_owner(seen)?;
         lock(&self.attempt).0 = Some(owner.token);
         let sent = Instant::now();
-        let state =
-            self.wait(
-                self.log
-                    .take(seen, end, &owner, lock(&self.witness).unchecked_at_take(seen)),
-            )?;
+        let unchecked = lock(&self.witness).unchecked_at_take(seen);
+        let state = self.wait(self.log.take(seen, end, &owner, unchecked))?;
         if !state.is_owned_by(&owner) {
             return Ok(None);
         }

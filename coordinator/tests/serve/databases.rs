@@ -335,6 +335,18 @@ async fn an_agent_in_the_process_works_beside_one_on_the_network_until_the_stop(
             .get_ref()
             .joined
     );
+    let mut too_old = admission_service_client::AdmissionServiceClient::new(channel.clone());
+    let refused = too_old
+        .report_other_logs(ReportOtherLogsRequest::default())
+        .await
+        .unwrap_err();
+    assert_eq!(refused.code(), Code::FailedPrecondition);
+    assert!(
+        refused
+            .message()
+            .contains("upgrade the whole site to 0.1.6 first"),
+        "{refused}"
+    );
     let mut caller = transaction_service_client::TransactionServiceClient::new(channel);
     let refused = caller.execute(request("T", &["a"])).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unimplemented);

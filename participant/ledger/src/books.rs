@@ -176,7 +176,7 @@ impl Books {
     ///
     /// # Errors
     /// [`CloseRefusal`] says why not.
-    pub fn check_close(&self, name: &AccountName) -> Result<(), CloseRefusal> {
+    pub(crate) fn check_close(&self, name: &AccountName) -> Result<(), CloseRefusal> {
         let account = self.get(name.as_str()).filter(|_| !name.is_system());
         let account = account.ok_or_else(|| CloseRefusal::NotFound(name.clone()))?;
         if account.is_held() {

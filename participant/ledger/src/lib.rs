@@ -56,7 +56,6 @@ pub use effect::{Effect, EffectPage, MAX_ATTEMPTS, Operations};
 pub use entry::{Entry, Line};
 pub use error::Error;
 pub use events::posted_events;
-pub use limits::{MAX_ASSERTIONS, MAX_LEGS};
 pub use operation::{Assertion, Direction, Leg, Movement, Movements, Operation};
 pub use read::{Held, Hold, HoldPlace};
 pub use record::Quarantined;

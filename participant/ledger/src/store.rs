@@ -132,7 +132,7 @@ impl Ledger {
 
     /// What was written to the log since the open.
     #[must_use]
-    pub fn log_stats(&self) -> Stats {
+    pub(crate) fn log_stats(&self) -> Stats {
         self.inner.journal.stats()
     }
 

@@ -10,7 +10,7 @@ use covenant_rules::Xid;
 use tokio::sync::watch;
 
 /// How long a refusal waits for calls that came before it, in milliseconds.
-pub const EARLIER_CALLS_MS: u64 = 2_000;
+pub(crate) const EARLIER_CALLS_MS: u64 = 2_000;
 
 /// A call's position in the order of calls.
 type Ticket = u64;

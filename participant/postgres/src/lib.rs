@@ -91,9 +91,8 @@ mod together;
 mod waiting;
 mod work;
 
-pub use check::{CHECK_EVERY_MS, Check};
+pub use check::Check;
 pub use connect::watch;
-pub use endings::EARLIER_CALLS_MS;
 pub use error::{CONFLICT, Error, OPERATION_FAILED};
 pub use finding::Finding;
 pub use limits::{
@@ -101,9 +100,8 @@ pub use limits::{
     STATEMENT_TIMEOUT_MS,
 };
 pub use lock::SessionLock;
-pub use low_water::FLOOR_ROWS;
-pub use pool::{Lent, START_LOCK_MS};
+pub use pool::Lent;
 pub use purpose::Purpose;
-pub use resource::{ANSWER_MS, Options, Postgres};
+pub use resource::{Options, Postgres};
 pub use schema::Schema;
 pub use work::{Announced, Answer, Connection, Work};

@@ -15,7 +15,7 @@ use crate::branches::see;
 use crate::sql::{execute, query, signed};
 
 /// The number of commits after which the rows below the low-water mark are deleted.
-pub const FLOOR_ROWS: usize = 256;
+pub(crate) const FLOOR_ROWS: usize = 256;
 
 #[derive(Default)]
 struct State {

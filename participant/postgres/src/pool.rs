@@ -20,7 +20,7 @@ use crate::{CONNECT_TIMEOUT_MS, Check, Connection, Error, SILENCE_MS};
 use covenant_postgres_login::configure;
 
 /// How long a start waits for the previous process's sessions, in milliseconds. Those of a lost host time out sooner.
-pub const START_LOCK_MS: u64 = SILENCE_MS + 5_000;
+pub(crate) const START_LOCK_MS: u64 = SILENCE_MS + 5_000;
 
 /// The pause between two attempts to take the lock.
 pub(crate) const LOCK_PAUSE: Duration = Duration::from_millis(20);

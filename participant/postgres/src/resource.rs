@@ -27,7 +27,7 @@ use crate::waiting::{Preparing, Watched, Watcher};
 use crate::{ANSWER_TIMEOUT_MS, CONNECTIONS, Check, Error, Work, audit, gid, start};
 
 /// How long [`Postgres::answers`] waits, in milliseconds.
-pub const ANSWER_MS: u64 = 2_000;
+pub(crate) const ANSWER_MS: u64 = 2_000;
 
 /// How to open a participant.
 #[derive(Clone, Debug)]

@@ -168,7 +168,7 @@ pub struct Reading {
 pub struct Write {
     /// The new position and low-water mark.
     pub stored: Stored,
-    /// The new coverage. There is none with a coordinator that names no partners.
+    /// The new coverage.
     pub coverage: Coverage,
     /// Whether the expected proofs were found in tables that no dump was replacing, so that they need no further check.
     has_checked: bool,
@@ -183,7 +183,7 @@ pub struct Plan {
     before: Stored,
     /// What it is to have afterwards.
     after: Stored,
-    /// Where the [`Coverage`] to store begins, if there is one.
+    /// Where the [`Coverage`] to store begins.
     covered_from: Floor,
 }
 

@@ -23,7 +23,7 @@ pub use list::{
 };
 
 /// The format id of every XA id of Covenant: "Cove" in ASCII.
-pub const FORMAT_ID: i32 = 0x436f_7665;
+pub(crate) const FORMAT_ID: i32 = 0x436f_7665;
 
 /// The header with which a coordinator tells a joining agent that it gives early answers.
 pub const EARLY_HEADER: &str = "covenant-early-answers";

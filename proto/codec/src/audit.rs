@@ -170,3 +170,26 @@ fn subject(order: &v1::AuditedOrder) -> v1::AuditSubject {
     }
     subject
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_command_names_its_saga_or_its_consumer() {
+        for (command, before, expected) in [
+            ("RetrySaga", "STUCK", ["T", ""]),
+            ("ResetConsumer", "mail: position 7", ["", "mail"]),
+            ("Retry", "a: PREPARED", ["", ""]),
+        ] {
+            let order = v1::AuditedOrder {
+                order: command.into(),
+                transaction_id: "T".into(),
+                before: before.into(),
+                ..Default::default()
+            };
+            let found = subject(&order);
+            assert_eq!([found.saga_id, found.consumer], expected);
+        }
+    }
+}

@@ -7,7 +7,7 @@ use prost::Message;
 const VARINT: u8 = 0;
 const FIXED64: u8 = 1;
 /// The wire type of `bytes`, `string`, and messages.
-pub const LENGTH_DELIMITED: u8 = 2;
+pub(crate) const LENGTH_DELIMITED: u8 = 2;
 
 /// `bytes`, `string`, or an encoded message.
 #[inline]
@@ -21,7 +21,7 @@ pub fn put_bytes(buffer: &mut Vec<u8>, field: u8, bytes: &[u8]) {
 
 /// A message, written even if it is empty.
 #[inline]
-pub fn put_message(buffer: &mut Vec<u8>, field: u8, message: &impl Message) {
+pub(crate) fn put_message(buffer: &mut Vec<u8>, field: u8, message: &impl Message) {
     buffer.push(field << 3 | LENGTH_DELIMITED);
     put_varint(buffer, message.encoded_len() as u64);
     buffer.extend(message.encode_to_vec());
@@ -69,14 +69,14 @@ pub fn put_optional(buffer: &mut Vec<u8>, field: u8, number: Option<u64>) {
 
 /// `fixed64`, written even if it is 0.
 #[inline]
-pub fn put_fixed64(buffer: &mut Vec<u8>, field: u8, number: u64) {
+pub(crate) fn put_fixed64(buffer: &mut Vec<u8>, field: u8, number: u64) {
     buffer.push(field << 3 | FIXED64);
     buffer.extend_from_slice(&number.to_le_bytes());
 }
 
 /// A varint without a field key.
 #[inline]
-pub fn put_varint(buffer: &mut Vec<u8>, mut number: u64) {
+pub(crate) fn put_varint(buffer: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         buffer.push(number as u8 | 0x80);
         number >>= 7;
@@ -152,7 +152,7 @@ impl<'a> Fields<'a> {
 
     /// `fixed64`.
     #[inline]
-    pub fn fixed64(&mut self, field: u8) -> Option<u64> {
+    pub(crate) fn fixed64(&mut self, field: u8) -> Option<u64> {
         if self.has(field << 3 | FIXED64) {
             Some(u64::from_le_bytes(*self.take(8)?.first_chunk()?))
         } else {

@@ -28,10 +28,10 @@ pub const MAX_OPERATOR_WHO_BYTES: usize = 256;
 pub const MAX_OPERATOR_WHY_BYTES: usize = 1024;
 
 /// The most protocol versions that one Hello offers.
-pub const MAX_PROTOCOL_VERSIONS: usize = 16;
+pub(crate) const MAX_PROTOCOL_VERSIONS: usize = 16;
 
 /// The most coordinator lineages for which one Hello reports a position.
-pub const MAX_SEEN_POSITIONS: usize = 1024;
+pub(crate) const MAX_SEEN_POSITIONS: usize = 1024;
 
 /// The most branches of one stored outcome.
 pub const MAX_BRANCHES: usize = 128;

@@ -9,10 +9,10 @@ use covenant_proto::v1;
 use covenant_rules::{Noted, Trace, TraceContext};
 
 /// The length of a `traceparent` of version 00.
-pub const TRACE_PARENT_BYTES: usize = 55;
+pub(crate) const TRACE_PARENT_BYTES: usize = 55;
 
 /// The longest `tracestate` that is passed on, in bytes.
-pub const MAX_TRACE_STATE_BYTES: usize = 512;
+pub(crate) const MAX_TRACE_STATE_BYTES: usize = 512;
 
 /// The most bytes that a trace context adds to a message.
 pub const MAX_TRACE_BYTES: usize = TRACE_PARENT_BYTES + MAX_TRACE_STATE_BYTES + TAGS_AND_LENGTHS;

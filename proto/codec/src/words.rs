@@ -25,7 +25,7 @@ pub fn heuristic(heuristic: Option<Heuristic>) -> v1::Heuristic {
 ///
 /// # Errors
 /// [`Error::Enumeration`] naming `field`, for an unspecified or unknown number.
-pub fn from_heuristic(field: &'static str, value: i32) -> Result<Option<Heuristic>, Error> {
+pub(crate) fn from_heuristic(field: &'static str, value: i32) -> Result<Option<Heuristic>, Error> {
     match v1::Heuristic::try_from(value) {
         Ok(v1::Heuristic::None) => Ok(None),
         Ok(v1::Heuristic::Commit) => Ok(Some(Heuristic::Commit)),
@@ -96,7 +96,7 @@ pub fn no_reason(reason: &NoReason) -> v1::NoReason {
 ///
 /// # Errors
 /// [`Error::Beyond`] for a text that is too long, [`Error::ReasonCode`] for an invalid code.
-pub fn from_no_reason(reason: &v1::NoReason) -> Result<NoReason, Error> {
+pub(crate) fn from_no_reason(reason: &v1::NoReason) -> Result<NoReason, Error> {
     let field = "NoReason.code";
     let plain = bounded_reason(field, &reason.code, "NoReason.detail", &reason.detail)?;
     if is_reason_code(&plain.code) {
@@ -137,7 +137,7 @@ pub fn vote(vote: &Vote) -> v1::Vote {
 ///
 /// # Errors
 /// An unknown kind, NO without a reason, another vote with one, a reason beyond its bounds, or an invalid code.
-pub fn from_vote(vote: &v1::Vote) -> Result<Vote, Error> {
+pub(crate) fn from_vote(vote: &v1::Vote) -> Result<Vote, Error> {
     let plain = match v1::VoteKind::try_from(vote.kind) {
         Ok(v1::VoteKind::Yes) => Vote::Yes,
         Ok(v1::VoteKind::ReadOnly) => Vote::ReadOnly,

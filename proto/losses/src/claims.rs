@@ -15,7 +15,7 @@ use crate::list::Losses;
 
 /// For each database and key, the last unfinished transaction that has named it.
 #[derive(Clone, Debug, Default)]
-pub struct Claims(HashMap<(Name, String), TransactionId>);
+pub(crate) struct Claims(HashMap<(Name, String), TransactionId>);
 
 /// Why a new transaction is refused.
 pub struct LostKey {
@@ -28,7 +28,7 @@ pub struct LostKey {
 impl Claims {
     /// The claims of the unfinished commits in a log that was just opened.
     #[must_use]
-    pub fn recover(machine: &Coordinator) -> Self {
+    pub(crate) fn recover(machine: &Coordinator) -> Self {
         let mut claims = HashMap::new();
         for open in machine.durable_state().open.values() {
             for branch in &open.outcome.branches {
@@ -45,7 +45,7 @@ impl Claims {
     ///
     /// # Errors
     /// If an earlier transaction may have used one of them.
-    pub fn claim(
+    pub(crate) fn claim(
         &mut self,
         machine: &Coordinator,
         losses: &Losses,
@@ -69,14 +69,19 @@ impl Claims {
 
     /// The running transaction that named this lost commit's key again before the loss was known. It must be aborted.
     #[must_use]
-    pub fn second(&self, machine: &Coordinator, database: &Name, loss: &Loss) -> Option<TransactionId> {
+    pub(crate) fn second(
+        &self,
+        machine: &Coordinator,
+        database: &Name,
+        loss: &Loss,
+    ) -> Option<TransactionId> {
         let second = self.0.get(&(database.clone(), loss.key.clone()))?;
         let is_second = loss.key_database == loss.database && second.as_str() != loss.id;
         (is_second && machine.attempt_of(second).is_some()).then(|| second.clone())
     }
 
     /// Drops the claims of the transactions that have ended.
-    pub fn drop_finished(&mut self, machine: &Coordinator) {
+    pub(crate) fn drop_finished(&mut self, machine: &Coordinator) {
         self.0.retain(|_, id| machine.attempt_of(id).is_some());
     }
 }

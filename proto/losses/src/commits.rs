@@ -18,7 +18,7 @@ const BIRTH_LEAD_MS: UnixMillis = 5_000;
 
 /// When the coordinator's log was created.
 #[must_use]
-pub fn log_created(machine: &Coordinator) -> UnixMillis {
+pub(crate) fn log_created(machine: &Coordinator) -> UnixMillis {
     machine.durable_state().birth + BIRTH_LEAD_MS
 }
 
@@ -55,7 +55,7 @@ pub fn next_attempts(
 /// The encoded list of branches that this committed transaction must have in the database `name`. `None` if it has none
 /// there, or an operator has forgotten its hazard.
 #[must_use]
-pub fn listed_operation<'a>(view: &'a View, name: &Name) -> Option<&'a [u8]> {
+pub(crate) fn listed_operation<'a>(view: &'a View, name: &Name) -> Option<&'a [u8]> {
     let own = view.branches.iter().find(|one| one.participant == *name)?;
     let operation = own.operation.0.as_deref()?;
     (own.state != BranchState::Forgotten && is_branch_list(operation)).then_some(operation)
@@ -65,7 +65,7 @@ pub fn listed_operation<'a>(view: &'a View, name: &Name) -> Option<&'a [u8]> {
 /// which it has them all. `oldest` is the oldest archived attempt, and `has_dropped` says whether any outcome has
 /// expired.
 #[must_use]
-pub fn known_since(
+pub(crate) fn known_since(
     machine: &Coordinator,
     mark: Floor,
     oldest: Option<Xid>,

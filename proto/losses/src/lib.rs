@@ -32,17 +32,16 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 
-pub use claims::{Claims, LostKey};
-pub use commits::{Missing, known_since, listed_operation, log_created, next_attempts};
+pub use claims::LostKey;
+pub use commits::{Missing, next_attempts};
 pub use covenant_proto::log::v1::LossRecord;
 pub use covenant_proto::v1::Loss;
 pub use inventory::{Inventory, Report};
 pub use kind::Kind;
-pub use list::{Losses, of_view};
+pub use list::Losses;
 pub use machine::{Archive, Changes, Facts, KeyRefusal, LossMachine, SWEEP_GRACE_MS, hazards};
 pub use other_logs::{
     Evidence, LogsReport, MAX_DATABASES, MAX_OTHER_BRANCHES, MAX_OTHER_LOGS, OtherLogs, OwnLog, Remains,
-    log_began,
 };
 pub use scans::{Scan, Scans};
 pub use settlement::{Obstacle, Settling, Step};

@@ -65,7 +65,7 @@ fn open_transaction(record: &LossRecord) -> Option<(UnixMillis, String)> {
 }
 
 /// The entry that says that `database` lacks this committed transaction.
-pub fn of_view(view: &View, database: &Name) -> Loss {
+pub(crate) fn of_view(view: &View, database: &Name) -> Loss {
     let committing = view
         .branches
         .iter()

@@ -122,7 +122,7 @@ pub struct OwnLog<'a> {
 
 /// When this log was created or, if it is a restored one, when an operator accepted it. Until then, it is `now`.
 #[must_use]
-pub fn log_began(machine: &Coordinator, now: UnixMillis) -> UnixMillis {
+pub(crate) fn log_began(machine: &Coordinator, now: UnixMillis) -> UnixMillis {
     let durable = machine.durable_state();
     match &durable.cleared {
         _ if durable.former.is_empty() => log_created(machine),

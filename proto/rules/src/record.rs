@@ -96,7 +96,7 @@ pub struct Outcome {
 impl BranchRecord {
     /// Whether YES is the counted vote.
     #[must_use]
-    pub fn voted_yes(&self) -> bool {
+    pub(crate) fn voted_yes(&self) -> bool {
         self.vote == Some(Vote::Yes)
     }
 }

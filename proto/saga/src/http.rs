@@ -35,7 +35,7 @@ const OWN_HEADERS: &str = "connection content-length content-type host tracepare
                            webhook-id webhook-signature webhook-timestamp";
 
 /// Alternatives, each with fields of a response and the values that count. One holds if all its fields have one of their values.
-pub type Conditions = Vec<BTreeMap<String, Vec<String>>>;
+pub(crate) type Conditions = Vec<BTreeMap<String, Vec<String>>>;
 
 /// Why a request is sent.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]

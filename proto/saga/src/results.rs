@@ -17,7 +17,7 @@ pub(crate) const KEY: &str = "step.key";
 const MAX_FILLED_BYTES: usize = 32 * 1024;
 
 /// Refuses a `text` payload in which an input would become part of a template or a request (G20).
-pub fn check_filled_text(written: &str, filled: &str) -> Result<(), String> {
+pub(crate) fn check_filled_text(written: &str, filled: &str) -> Result<(), String> {
     let is_new = |prefix: &&str| filled.starts_with(prefix) && filled != written;
     match [TEMPLATE_PREFIX, http::PREFIX].into_iter().find(is_new) {
         Some(prefix) => Err(format!(

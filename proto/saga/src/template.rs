@@ -39,7 +39,7 @@ pub type Lookup<'a> = &'a dyn Fn(&str) -> Result<Option<Value>, String>;
 
 /// Fills templates with the values of one [`Lookup`]. Each error is a sentence for the template's author.
 #[derive(Clone, Copy)]
-pub struct Fill<'a> {
+pub(crate) struct Fill<'a> {
     lookup: Lookup<'a>,
     is_partial: bool,
     /// Whether the lookup tells inputs from results. One that only collects names does not.
@@ -49,7 +49,7 @@ pub struct Fill<'a> {
 impl<'a> Fill<'a> {
     /// Gives the text that is sent.
     #[must_use]
-    pub fn wholly(lookup: Lookup<'a>) -> Self {
+    pub(crate) fn wholly(lookup: Lookup<'a>) -> Self {
         Self {
             lookup,
             is_partial: false,
@@ -67,7 +67,7 @@ impl<'a> Fill<'a> {
 
     /// Gives another template. A dollar sign in a value is escaped, so that it never becomes a placeholder.
     #[must_use]
-    pub fn partly(lookup: Lookup<'a>) -> Self {
+    pub(crate) fn partly(lookup: Lookup<'a>) -> Self {
         Self {
             is_partial: true,
             ..Self::wholly(lookup)
@@ -75,23 +75,23 @@ impl<'a> Fill<'a> {
     }
 
     /// Fills a plain text.
-    pub fn text(self, template: &str) -> Result<String, String> {
+    pub(crate) fn text(self, template: &str) -> Result<String, String> {
         self.fill(template, |text| Ok(text.into()), |_, _, value| Ok(value.into()))
     }
 
     /// Fills one value of a form, and percent-encodes all of it.
-    pub fn form_value(self, template: &str) -> Result<String, String> {
+    pub(crate) fn form_value(self, template: &str) -> Result<String, String> {
         self.fill(template, |text| Ok(encode(text)), |_, _, value| Ok(encode(value)))
     }
 
     /// Fills a form whose own text is percent-encoded already.
-    pub fn form(self, template: &str) -> Result<String, String> {
+    pub(crate) fn form(self, template: &str) -> Result<String, String> {
         self.fill(template, url_text, |_, _, value| Ok(encode(value)))
     }
 
     /// Fills a path with an optional query. A value stays within its segment or its parameter. Only a result that is a
     /// URL, such as `$charge.headers.location`, may take the place of the path's start.
-    pub fn path(self, template: &str) -> Result<String, String> {
+    pub(crate) fn path(self, template: &str) -> Result<String, String> {
         let parts = self.parts(template)?;
         let mut in_query = false;
         for (at, part) in parts.iter().enumerate() {
@@ -145,7 +145,7 @@ impl<'a> Fill<'a> {
     }
 
     /// Fills the strings of a JSON document, but not its keys. A string that is one placeholder takes the value's type.
-    pub fn json(self, template: &str) -> Result<String, String> {
+    pub(crate) fn json(self, template: &str) -> Result<String, String> {
         serde_json::from_str::<IgnoredAny>(template).map_err(|why| format!("it is not JSON: {why}"))?;
         map_strings(template, |string| self.json_string(string))
     }

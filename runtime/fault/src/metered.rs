@@ -27,7 +27,7 @@ use tonic::transport::server::Connected;
 
 pub use connector::{MeteredConnector, host_and_port};
 use data_bytes::DataBytes;
-pub use incoming::{ACCEPT_PAUSE_MS, accepted, incoming};
+pub use incoming::{accepted, incoming};
 
 /// The prefix of a gRPC message: a flag and the length, in bytes.
 const GRPC_PREFIX_BYTES: u64 = 5;

@@ -16,10 +16,10 @@ pub const MAX_RECORD_BYTES: usize = 48 * 1024;
 pub const MAX_ENTRY_BYTES: usize = 60_000;
 
 /// Maximum records in one forced group, and in one slice of a checkpoint.
-pub const MAX_ENTRY_RECORDS: usize = 4096;
+pub(crate) const MAX_ENTRY_RECORDS: usize = 4096;
 
 /// Bytes of the longest transaction id that an envelope can carry.
-pub const MAX_TRANSACTION_ID_BYTES: usize = 255;
+pub(crate) const MAX_TRANSACTION_ID_BYTES: usize = 255;
 
 /// Milliseconds within which a lazy record is forced.
 pub const LAZY_FORCE_MS: u64 = 5;
@@ -31,29 +31,29 @@ pub const MAX_BACKLOG_BYTES: usize = 16 * 1024 * 1024;
 pub const MAX_ITEM_BYTES: usize = 48 * 1024;
 
 /// Bytes of the largest item of the chain.
-pub const MAX_LINK_BYTES: usize = 32 * 1024;
+pub(crate) const MAX_LINK_BYTES: usize = 32 * 1024;
 
 /// Maximum items in one block of the archive.
-pub const MAX_BLOCK_ITEMS: usize = 512;
+pub(crate) const MAX_BLOCK_ITEMS: usize = 512;
 
 /// Blocks in one batch that `ArchiveReader::read_all` passes between its threads.
-pub const READ_BATCH_BLOCKS: usize = 32;
+pub(crate) const READ_BATCH_BLOCKS: usize = 32;
 
 /// Maximum batches that `read_all` has read but not yet decoded.
-pub const READ_AHEAD_BATCHES: usize = 8;
+pub(crate) const READ_AHEAD_BATCHES: usize = 8;
 
 /// Maximum decoded batches that wait for the caller of `read_all`. An index takes them in bursts, while reading goes
 /// on.
-pub const SEEN_AHEAD_BATCHES: usize = 64;
+pub(crate) const SEEN_AHEAD_BATCHES: usize = 64;
 
 /// Blocks that an archive reader caches.
-pub const KEPT_BLOCKS: usize = 8;
+pub(crate) const KEPT_BLOCKS: usize = 8;
 
 /// Keys deleted in one slice: large batches collapse sled's throughput and memory.
-pub const DELETE_KEYS_PER_SLICE: usize = 64;
+pub(crate) const DELETE_KEYS_PER_SLICE: usize = 64;
 
 /// Bytes of sled's page cache.
-pub const SLED_CACHE_BYTES: u64 = 8 * 1024 * 1024;
+pub(crate) const SLED_CACHE_BYTES: u64 = 8 * 1024 * 1024;
 
 /// Extra lookups of each item in an ascending scan, which make sled's cache evict. A page holds about 17 items.
 pub(crate) const SCAN_TOUCHES: u32 = 2;
@@ -62,13 +62,13 @@ pub(crate) const SCAN_TOUCHES: u32 = 2;
 pub(crate) const LOOKUP_TOUCHES: u32 = 16;
 
 /// Attempts, 10 ms apart, to take sled's own lock while threads of a dropped sled instance still hold it.
-pub const SLED_LOCK_ATTEMPTS: u32 = 500;
+pub(crate) const SLED_LOCK_ATTEMPTS: u32 = 500;
 
 /// Forces between two calls of `Image::verify`.
-pub const FORCES_PER_VERIFY: u64 = 1024;
+pub(crate) const FORCES_PER_VERIFY: u64 = 1024;
 
 /// Attempts to drop the log file from the page cache.
-pub const DROP_CACHE_ATTEMPTS: u32 = 10;
+pub(crate) const DROP_CACHE_ATTEMPTS: u32 = 10;
 
 /// Buffers kept for the next groups of records.
 pub(crate) const SPARE_GROUPS_MAX: usize = 4;

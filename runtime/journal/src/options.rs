@@ -86,7 +86,7 @@ pub enum Stage {
 pub type Probe = Arc<dyn Fn(Stage, u64, u64) + Send + Sync>;
 
 /// What to do when the journal cannot go on.
-pub type OnFatal = Arc<dyn Fn(FatalCause) + Send + Sync>;
+pub(crate) type OnFatal = Arc<dyn Fn(FatalCause) + Send + Sync>;
 
 /// The default of `Options::on_fatal`.
 fn abort_process(cause: FatalCause) {

@@ -13,6 +13,4 @@ mod server;
 pub use covenant_base::histogram::{BUCKETS, Histogram};
 pub use process::ProcessFigures;
 pub use report::{LogFigures, Report};
-pub use server::{
-    MAX_CONNECTIONS, MAX_REQUEST_BYTES, Monitored, REPORT_TIMEOUT, REQUEST_TIMEOUT, serve, serve_behind,
-};
+pub use server::{MAX_CONNECTIONS, MAX_REQUEST_BYTES, Monitored, REQUEST_TIMEOUT, serve, serve_behind};

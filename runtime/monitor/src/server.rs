@@ -29,7 +29,7 @@ pub const MAX_REQUEST_BYTES: usize = 16 * 1024;
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for a process's report. A slower process is reported as not alive.
-pub const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Anonymous probes share one cached result for this long, so that they cannot keep the process busy.
 const PROBE_PERIOD: Duration = Duration::from_millis(100);

@@ -30,7 +30,7 @@ pub const MAX_HANDSHAKES_PER_SECOND: u32 = 1_000;
 pub const MAX_FILE_BYTES: usize = 4 << 20;
 
 /// How often the files are checked. A change is loaded once two checks in a row agree, so a copy can finish.
-pub const RELOAD_PERIOD: Duration = Duration::from_millis(100);
+pub(crate) const RELOAD_PERIOD: Duration = Duration::from_millis(100);
 
 /// Warnings begin this many seconds before a certificate expires: two weeks.
-pub const EXPIRY_WARNING_SECONDS: i64 = 14 * 86_400;
+pub(crate) const EXPIRY_WARNING_SECONDS: i64 = 14 * 86_400;

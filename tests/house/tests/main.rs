@@ -216,7 +216,7 @@ fn all_libraries_ask_about_a_lost_answer_with_the_same_statement() -> Result<()>
     let mut texts = BTreeSet::new();
     for file in [
         "go/inquiry.go",
-        "java/jta/src/main/java/covenant/jta/Inquiry.java",
+        "java/jta/src/main/java/covenant/jta/internal/postgres/Inquiry.java",
         "python/src/covenant_sql/_core/postgres/inquiry.py",
         "sql/src/postgres/inquiry.rs",
     ] {

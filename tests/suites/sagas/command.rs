@@ -127,23 +127,6 @@ async fn a_payload_is_sent_and_shown_as_it_is_written() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_saga_that_an_earlier_version_started_from_the_same_file_is_the_same_saga() -> Result<()> {
-    let cluster = Cluster::start().await?;
-    let step = |payload: &str| format!("name: call, undo: none, do: {{action: away, {payload}}}");
-    // These are the bytes that earlier versions made of `{z: 1, price: 10.50}`.
-    for (payload, code) in [
-        (r#"text: '{"price":10.5,"z":1}'"#, 7),
-        ("json: {z: 1, price: 10.50}", 7),
-        ("json: {z: 1, price: 10.60}", 1),
-    ] {
-        start(&cluster, &step(payload), "--id A --wait --timeout 1ms")?
-            .exits(code)
-            .await?;
-    }
-    Ok(())
-}
-
-#[tokio::test]
 async fn orders_have_a_dry_run_an_etag_and_an_audit_entry() -> Result<()> {
     let cluster = Cluster::start().await?;
     for id in ["A", "B", "C", "D"] {

@@ -18,7 +18,7 @@ pub use times::{age_text, duration, duration_text, past_time, stored_time, time,
 pub const CLEARING: &str = "@clearing";
 
 /// The most ids in one list: more than a participant can keep branches.
-pub const MAX_LISTED_IDS: usize = 500_000;
+pub(crate) const MAX_LISTED_IDS: usize = 500_000;
 
 /// Refuses a character that cannot be seen, and names it.
 pub fn visible(text: &str) -> Result<&str, String> {

@@ -27,7 +27,7 @@ use crate::store::Record;
 const DAY: u64 = 24 * 60 * 60;
 
 /// How long certificates and tokens are valid by default.
-pub const LIFETIME: Duration = Duration::from_secs(90 * DAY);
+pub(crate) const LIFETIME: Duration = Duration::from_secs(90 * DAY);
 
 /// The most databases of one identity. Its certificate must fit into what a server reads from an unknown client.
 const MAX_DATABASES: usize = 64;

@@ -94,6 +94,6 @@ pub fn is_correction_at(id: &str, ledger: &str) -> bool {
 
 /// Whether a transaction was made to settle a difference.
 #[must_use]
-pub fn is_correction(transaction_id: &str) -> bool {
+pub(crate) fn is_correction(transaction_id: &str) -> bool {
     transaction_id.starts_with(CORRECTION)
 }

@@ -29,7 +29,7 @@ pub use apply::{Correction, MAX_NOTE_BYTES, Total, book, close_heuristics, corre
 pub use databases::reconcile_databases;
 pub use difference::Difference;
 pub use events::{EventScope, reconcile_events};
-pub use id::{is_correction, is_correction_at};
+pub use id::is_correction_at;
 pub use ledgers::Ledger;
 pub use legs::{effect_legs, leg_text, parse_leg};
 pub use report::{DIFFERENCES, Report};

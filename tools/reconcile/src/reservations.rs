@@ -199,7 +199,7 @@ impl Reservations {
         let remains = !kept.is_empty();
         if is_unlisted && kept.iter().any(|leg| !leg.reservation.is_empty()) {
             one.must_wait(
-                "the correction depends on the ledger's reservations, and its version is too old to list them; upgrade the ledger",
+                "the correction depends on the ledger's reservations, and it does not list them; give it the ReservationService",
             );
         }
         one.wanted = Some(kept);

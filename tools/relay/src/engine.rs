@@ -22,7 +22,7 @@ const STALLED_PAUSE: Duration = Duration::from_secs(1);
 /// Delivers the source's events to the sink until `stop` completes: at least once, and in order within each subject.
 ///
 /// # Errors
-/// Any [`Error`] except [`Error::Again`], which only causes a pause.
+/// Any [`Error`] except [`Error::Again`] and [`Error::Reset`], after which it goes on.
 pub async fn run(
     mut source: impl Source,
     sink: impl Sink,

@@ -47,7 +47,7 @@ pub fn failed(error: snapshot::Error) -> Failure {
 
 /// Fails at a pooler that shares sessions. It is for commands that change their sessions' settings, or run programs
 /// that do.
-pub async fn refuse_pooler(name: &str, database: &Database) -> Result<(), Failure> {
+pub(crate) async fn refuse_pooler(name: &str, database: &Database) -> Result<(), Failure> {
     let is_shared = database.shares_sessions().await;
     if is_shared.map_err(|error| failed(snapshot::Error::Database(name.into(), error)))? {
         let why = "the URL leads to a pooler that shares sessions, where this command's settings would break the queries \

@@ -90,7 +90,7 @@ impl Operators {
     }
 }
 
-/// Turns "no such service" and "not for this role" into an empty answer.
+/// Turns "not for this role" into an empty answer.
 pub(super) fn or_none<T: Default>(answer: Result<T, Error>) -> Result<T, Error> {
     match answer {
         Err(Error::Refused(refusal)) if refusal.kind == RefusalKind::Other(Code::PermissionDenied) => {

@@ -175,7 +175,7 @@ impl Member {
     }
 
     /// The databases whose agents this member runs.
-    pub fn database_names(&self) -> Vec<String> {
+    pub(crate) fn database_names(&self) -> Vec<String> {
         lock(&self.presence)
             .databases
             .iter()

@@ -5,9 +5,9 @@
 use std::io::Read;
 
 use covenant_net::outbound::cause;
+use data_url::mime::Mime;
 use encoding_rs::{Encoding, UTF_8};
 use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
-use mime::Mime;
 use reqwest::Response;
 use reqwest::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, TRANSFER_ENCODING};
 
@@ -42,9 +42,9 @@ fn decode(mut body: Vec<u8>, headers: &HeaderMap) -> Result<String, String> {
     let media = (headers.get(CONTENT_TYPE)).and_then(|line| line.to_str().ok()?.parse::<Mime>().ok());
     let charset = media
         .as_ref()
-        .and_then(|media| Encoding::for_label(media.get_param(mime::CHARSET)?.as_str().as_bytes()));
+        .and_then(|media| Encoding::for_label(media.get_parameter("charset")?.as_bytes()));
     let mut text = charset.unwrap_or(UTF_8).decode(&body).0.into_owned();
-    let is_form = media.is_some_and(|media| media.subtype() == mime::WWW_FORM_URLENCODED)
+    let is_form = media.is_some_and(|media| media.matches("application", "x-www-form-urlencoded"))
         && !text.trim_start().starts_with(['{', '[']);
     if is_cut {
         // No number and no character may be split.
@@ -133,13 +133,13 @@ mod tests {
             (
                 b"{\"id\":\"\xe91\"}".into(),
                 "",
-                "text/plain; charset=\"ISO-8859-1\"",
+                "text/plain ;\tflag; charset=\"ISO-8859-1\"",
             ),
             (plain.into(), "UTF-8", "text/plain; charset=unknown"),
             (
                 b"id=%C3%A91&x=1\n".into(),
                 "",
-                "application/x-www-form-urlencoded",
+                "application/x-www-form-urlencoded ; charset=UTF-8",
             ),
         ] {
             assert_eq!(

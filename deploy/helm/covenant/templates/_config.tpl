@@ -46,7 +46,7 @@ whether a log may be created.
 {{- $_ := required "name at least one database in `databases`" (keys .Values.databases | first) -}}
 {{- /* Values of 0.1.6 may call the table `cluster` `etcd`, and a file may have only one of them. */ -}}
 {{- $more := omit (deepCopy .Values.config) "etcd" -}}
-{{- with .Values.config.etcd }}{{ $_ = mergeOverwrite $more (dict "cluster" (deepCopy .)) }}{{ end -}}
+{{- with .Values.config.etcd }}{{ $_ = set $more "cluster" (mergeOverwrite (deepCopy .) ($more.cluster | default dict)) }}{{ end -}}
 {{- range $key := concat (keys $more) (keys ($more.cluster | default dict)) -}}
 {{- if contains "." $key }}{{ fail (printf "write the key %s of `config` as nested values, without a dot" $key) }}{{ end -}}
 {{- if has $key (list "name" "data_dir" "init" "listen" "metrics_listen" "databases" "url" "create" "advertise") -}}

@@ -17,7 +17,7 @@ use crate::{CONNECTIONS, Connection, Error, SILENCE_MS};
 use covenant_postgres_login::{Connector, Hosts, bounded, configure, shares_sessions};
 
 /// How long the result of a check that passed is used, in milliseconds.
-pub const CHECK_EVERY_MS: u64 = 1_000;
+pub(crate) const CHECK_EVERY_MS: u64 = 1_000;
 
 /// The check of one database for one purpose.
 pub struct Check {

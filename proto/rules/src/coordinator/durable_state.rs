@@ -397,7 +397,7 @@ impl DurableState {
     }
 
     /// The heuristics of one attempt that are not forgotten.
-    pub fn heuristics_of(&self, xid: Xid) -> impl Iterator<Item = (&Name, &HeuristicEntry)> {
+    pub(crate) fn heuristics_of(&self, xid: Xid) -> impl Iterator<Item = (&Name, &HeuristicEntry)> {
         // There are nearly always no heuristics; then skip the allocation in `Name::lowest`.
         let first = (!self.heuristics.is_empty()).then(|| (xid, Name::lowest()));
         first

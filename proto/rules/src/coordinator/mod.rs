@@ -52,12 +52,10 @@ pub use event::{Alarm, AlarmCode, Effect, Event, JoinRefusal, Refusal, Reply};
 pub use hold::{MAX_HOLD_MS, NoHold};
 pub use member::SessionId;
 pub use notes::{Moment, Timeline};
-pub use presumed_commit::MAX_COLLECTING;
 pub use request::{Execute, Order, RequestId};
 pub use resources::{ResourceDecided, ResourceEvent};
 pub use retention::Archived;
 pub use sessions::ParticipantView;
-pub use times::MAX_NOTED_RETRIES;
 pub use undecidable::UndecidableBranch;
 pub use view::{BranchView, Overview, View};
 
@@ -277,7 +275,8 @@ impl Coordinator {
 
     /// The bytes of operations that undecided transactions hold, at most `max_in_progress_bytes`.
     #[must_use]
-    pub fn in_progress_bytes(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn in_progress_bytes(&self) -> usize {
         self.operation_bytes
     }
 

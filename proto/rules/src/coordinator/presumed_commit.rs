@@ -14,7 +14,7 @@ use super::{Coordinator, Execute, SessionId};
 use crate::{Collecting, Lineage, Name, Outcome, Presumption, Record, ToParticipant, Wait, Xid};
 
 /// With this many lists of participants in the log, new transactions run under presumed abort.
-pub const MAX_COLLECTING: usize = 100_000;
+pub(crate) const MAX_COLLECTING: usize = 100_000;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct PresumedCommit {

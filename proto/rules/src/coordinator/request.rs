@@ -35,7 +35,7 @@ pub struct Execute {
 impl Execute {
     /// The total size of its operations, in bytes.
     #[must_use]
-    pub fn operation_bytes(&self) -> usize {
+    pub(crate) fn operation_bytes(&self) -> usize {
         self.branches.iter().map(|(_, operation)| operation.len()).sum()
     }
 }

@@ -6,7 +6,7 @@ use core::num::NonZero;
 use crate::{Millis, Noted};
 
 /// How many of a branch's latest repeated deliveries keep their time.
-pub const MAX_NOTED_RETRIES: usize = 16;
+pub(crate) const MAX_NOTED_RETRIES: usize = 16;
 
 /// An optional time in 8 bytes, because each transaction has a dozen of them.
 #[derive(Clone, Copy, Debug, Default)]

@@ -39,7 +39,7 @@ pub use event::{
 };
 
 /// The most coordinator lineages of which a participant keeps low-water mark and position, former ones included.
-pub const MAX_LINEAGES: usize = 64;
+pub(crate) const MAX_LINEAGES: usize = 64;
 
 /// The code of a NO vote past `max_waiting_prepares` or `max_participant_branches`.
 pub const RESOURCE_EXHAUSTED: &str = "RESOURCE_EXHAUSTED";

@@ -136,7 +136,7 @@ impl Scope {
     }
 
     /// Whether a dollar sign begins a placeholder.
-    pub fn has_placeholders(&self) -> bool {
+    pub(crate) fn has_placeholders(&self) -> bool {
         self.advice.is_some()
     }
 

@@ -12,7 +12,7 @@ use tokio::time::{Sleep, sleep};
 use super::MeteredStream;
 
 /// The pause after a failed accept, in milliseconds: long enough not to spin, too short for clients to notice.
-pub const ACCEPT_PAUSE_MS: u64 = 50;
+pub(crate) const ACCEPT_PAUSE_MS: u64 = 50;
 
 /// An endless stream of a listener's connections, with `TCP_NODELAY` set, for `serve_with_incoming`.
 ///

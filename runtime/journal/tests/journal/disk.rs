@@ -103,6 +103,22 @@ fn a_log_file_that_is_missing_or_has_no_records_is_refused() {
 }
 
 #[test]
+fn a_directory_has_the_present_format_from_its_first_record_on_and_a_newer_one_from_its_use() {
+    let store = Store::on_disk();
+    drop(store.open());
+    let file = store.path.join("format");
+    let created = fs::read_to_string(&file).unwrap();
+    assert!(created.contains("\"format\":6"), "{created}");
+    fs::write(&file, created.replace(":6", ":1")).unwrap();
+    let opened = store.open();
+    force_all(&opened.journal, [1]);
+    assert_eq!(fs::read_to_string(&file).unwrap(), created);
+    opened.journal.use_format(7);
+    force_all(&opened.journal, [2]);
+    assert_eq!(fs::read_to_string(&file).unwrap(), created.replace(":6", ":7"));
+}
+
+#[test]
 fn an_interrupted_creation_begins_again() {
     let store = Store::on_disk();
     drop(store.open());

@@ -299,7 +299,9 @@ async fn n9_a_copy_on_the_same_servers_cannot_be_mixed_up_with_its_original() ->
         .await?;
     copy.ready()
         .has("databases.orders=failing databases.stock=failing")?;
-    copy.exits(1, "status").await?.prints(&["OTHER_SITE"])?;
+    copy.exits(1, "status")
+        .await?
+        .prints(&["OTHER_SITE", "covenant explain COMMITS_LOST"])?;
     assert_eq!(
         site.stock
             .number("SELECT count(DISTINCT log) FROM covenant_mark WHERE tag NOT LIKE 'l%'")

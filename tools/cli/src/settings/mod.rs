@@ -169,11 +169,14 @@ impl Settings {
                 self.set(&key, text, origin)
             };
         }
-        // A variable such as COVENANT_CLUSTER may be the user's own, so only a key of that table can resemble one.
-        let name = &name.replacen("ETCD__", "CLUSTER__", 1);
-        let is_near = |key: &String| !key.starts_with("cluster.") || name.starts_with("CLUSTER__");
-        let keys = Vec::from_iter(keys.into_iter().filter(is_near));
-        let Some(meant) = meant_variable(name, &keys) else {
+        // A variable such as COVENANT_CLUSTER may be the user's own.
+        let is_users = name.starts_with("CLUSTER") && !name.starts_with("CLUSTER__");
+        let keys = Vec::from_iter(
+            keys.into_iter()
+                .filter(|key| !(is_users && key.starts_with("cluster."))),
+        );
+        let renamed = name.strip_prefix("ETCD").map(|rest| format!("CLUSTER{rest}"));
+        let Some(meant) = meant_variable(renamed.as_deref().unwrap_or(name), &keys) else {
             self.ignored.push(format!("{PREFIX}{name}"));
             return Ok(());
         };

@@ -25,6 +25,21 @@ fn an_empty_variable_does_not_turn_tls_off() {
 }
 
 #[test]
+fn a_file_or_a_variable_of_0_1_6_may_call_the_cluster_etcd() {
+    let settings = load(b"[etcd]\nlease_ms = 2000", "COVENANT_ETCD__COPIES=3").unwrap();
+    assert_eq!(
+        (settings.config.cluster.lease_ms, settings.config.cluster.copies),
+        (2_000, 3)
+    );
+    assert!(settings.origin("cluster.lease_ms").starts_with("file "));
+    let shown = settings.to_toml().unwrap();
+    assert!(
+        shown.contains("\n[cluster]\n") && !shown.contains("[etcd]"),
+        "{shown}"
+    );
+}
+
+#[test]
 fn a_stray_variable_is_ignored_and_a_near_miss_is_refused() {
     let stray = "COVENANT_HOME=/ COVENANT_IMAGE_TAG=x COVENANT_USER=me COVENANT_VERSION=1 \
                  COVENANT_CLUSTER=prod COVENANT_CLUSTER_URL=x";
@@ -36,7 +51,9 @@ fn a_stray_variable_is_ignored_and_a_near_miss_is_refused() {
         ("SESSIONS_DRAIN_MS", "SESSIONS__DRAIN_MS"),
         ("DRAIN_MS", "SESSIONS__DRAIN_MS"),
         ("LOG__DRAIN_MS", "SESSIONS__DRAIN_MS"),
-        ("ETCD__ADDRESS", "ETCD__"),
+        ("ETCD__ADDRESS", "CLUSTER__"),
+        ("ETCD_URL", "CLUSTER__URL"),
+        ("LEASE_MS", "CLUSTER__LEASE_MS"),
         ("CLUSTER__LEASE", "CLUSTER__"),
     ] {
         let message = load(b"", &format!("COVENANT_{typed}=1")).unwrap_err();
@@ -76,7 +93,7 @@ fn a_refusal_names_the_place_and_the_cause() {
         (b"name = 7", "", "line 1 (\"name = 7\"): invalid type"),
         (b"name = 'a/b'", "", "key name is \"a/b\""),
         (b"metrics_listen = '7401'", "", "or off (from: file /"),
-        (b"\xff\xfe#\0", "", "save it as UTF-8"),
+        (b"# caf\xe9", "", "save it as UTF-8"),
         (b"#\0\n\0", "", "save it as UTF-8"),
         (b"", "COVENANT_NAMES=1", "COVENANT_NAMES names no"),
         (b"", "COVENANT_SESSIONS=1", "COVENANT_SESSIONS names no"),

@@ -134,7 +134,7 @@ pub fn moved_by(operation: &[u8]) -> Option<Value> {
 }
 
 /// Decodes an operation if it is a ledger's.
-pub fn ledger_operation(bytes: &[u8]) -> Option<Operation> {
+pub(crate) fn ledger_operation(bytes: &[u8]) -> Option<Operation> {
     let operation = Operation::decode(bytes).ok()?;
     // Another participant's bytes may decode by chance.
     let is_leg =

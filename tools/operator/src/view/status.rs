@@ -71,7 +71,7 @@ pub const MEMBERS: &[Column] = &[
 ];
 
 /// The columns of the size of etcd's database.
-pub const ETCD: &[Column] = &[
+pub(crate) const ETCD: &[Column] = &[
     column("ETCD-BYTES", "database_bytes").right(),
     column("ETCD-USED-BYTES", "database_used_bytes").right(),
     column("ETCD-QUOTA-BYTES", "quota_bytes").right(),

@@ -13,7 +13,7 @@ use super::outline::{self, MAX_DEPTH};
 use super::{counted, escape, text};
 
 /// What to say about a tree that is no `Tree` message.
-pub const UNREADABLE: &str = "The application stored a tree of nested transactions that cannot be read. The outcome does not depend on it.";
+pub(crate) const UNREADABLE: &str = "The application stored a tree of nested transactions that cannot be read. The outcome does not depend on it.";
 
 /// The tree in the first list that has one, if the transaction committed. `view` must have its operations.
 ///

@@ -140,7 +140,7 @@ impl Graph {
     }
 
     /// Whether the wait with this number is behind a branch in doubt, directly or through other waits.
-    pub fn is_behind_branch_in_doubt(&self, wait: usize) -> bool {
+    pub(crate) fn is_behind_branch_in_doubt(&self, wait: usize) -> bool {
         self.behind_doubt[wait]
     }
 

@@ -42,7 +42,8 @@ use bench::*;
 use rows::{aborting, committed, committing, deciding, preparing};
 use script::parse_xid;
 
-use super::{Effect, Event, Execute, MAX_NOTED_RETRIES, Moment, Order, ParticipantView, Reply, View};
+use super::times::MAX_NOTED_RETRIES;
+use super::{Effect, Event, Execute, Moment, Order, ParticipantView, Reply, View};
 use crate::*;
 
 const NOTHING: [&str; 0] = [];

@@ -188,7 +188,9 @@ fn read(file: &Path, chain: &mut Chain) -> Result<(), Failure> {
         if read.map_err(unreadable)? == 0 || !chain.is_intact() {
             break;
         }
-        chain.take_line(number, &String::from_utf8_lossy(&line));
+        for (_, entry) in covenant_base::text_file::lines(&String::from_utf8_lossy(&line)) {
+            chain.take_line(number, entry);
+        }
     }
     Ok(())
 }
