@@ -8,6 +8,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use covenant_postgres_login::configure;
 use covenant_rules::Incarnation;
 use deadpool_postgres::{PoolError, TimeoutType};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -17,7 +18,6 @@ use crate::connect::{Hosts, RETRY_PAUSE, bounded, check_writable, value};
 use crate::schema::COVENANT;
 use crate::sql::{batch, signed, within};
 use crate::{CONNECT_TIMEOUT_MS, Check, Connection, Error, SILENCE_MS};
-use covenant_postgres_login::configure;
 
 /// How long a start waits for the previous process's sessions, in milliseconds. Those of a lost host time out sooner.
 pub(crate) const START_LOCK_MS: u64 = SILENCE_MS + 5_000;

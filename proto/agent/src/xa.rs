@@ -43,7 +43,7 @@ pub const MAX_WAIT_MS: u64 = 600_000;
 /// What lists of databases show as the server of an XA resource. Released tools compare it, so it must not be reworded.
 pub const RESOURCE_SERVER: &str = "XA resource, not proven";
 
-/// Begins an entry of a lookup that asks for a key's row. It is no XA id, so older agents skip it.
+/// Begins an entry of a lookup that asks for a key's row. It is no XA id.
 pub const KEY_QUESTION: &str = "key:";
 
 /// The most bytes of a business key.

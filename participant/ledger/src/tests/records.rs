@@ -10,10 +10,11 @@ use prost::Message;
 use super::books::{CUSTOMERS, check, operations};
 use super::support::*;
 use crate::entry::ItemWriter;
+use crate::limits::MAX_LEGS;
 use crate::payload::Header;
 use crate::record::{ByHand, Prepared, Quarantined, Record};
 use crate::state::{Source, State};
-use crate::{Currency, Entry, Line, MAX_LEGS, decode};
+use crate::{Currency, Entry, Line, decode};
 
 fn by_hand(seq: u64, what: Decision, by: Operator, at: u64) -> Record {
     Record::Heuristic(ByHand {

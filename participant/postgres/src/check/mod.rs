@@ -6,6 +6,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use covenant_postgres_login::{Connector, Hosts, bounded, configure, shares_sessions};
 use futures_util::future::try_join;
 use tokio::time::Instant;
 use tokio_postgres::types::{ToSql, Type};
@@ -14,7 +15,6 @@ use crate::finding::{self, Finding};
 use crate::purpose::Purpose;
 use crate::sql::within;
 use crate::{CONNECTIONS, Connection, Error, SILENCE_MS};
-use covenant_postgres_login::{Connector, Hosts, bounded, configure, shares_sessions};
 
 /// How long the result of a check that passed is used, in milliseconds.
 pub(crate) const CHECK_EVERY_MS: u64 = 1_000;

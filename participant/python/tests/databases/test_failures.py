@@ -33,7 +33,7 @@ CASES = [
 
 
 def first_report(proxy: Scripted, work: Callable[[], object]) -> tuple[str, str]:
-    """Repeats work that fails, until there is a report. The proxy answers that as an older coordinator does."""
+    """Repeats work that fails, until there is a report. The proxy refuses that."""
     proxy.play("ReportFailure", fail(grpc.StatusCode.UNIMPLEMENTED))
 
     def is_reported() -> bool:

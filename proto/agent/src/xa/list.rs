@@ -1,14 +1,16 @@
 //! Writes and reads the list of branches that is an agent's operation, and the words that follow it.
 
-use super::{MAX_KEY_BYTES, hex, millis, transaction_id};
-use crate::branch::BranchId;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt::Write;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use core::fmt::Write;
 use covenant_rules::{BRANCH_LIST_PREFIX, Lineage, RESOURCE_LIST_PREFIX};
+
+use super::{MAX_KEY_BYTES, hex, millis, transaction_id};
+use crate::branch::BranchId;
 
 /// The most branches of one transaction in one database. Their list then fits into a COMMIT record.
 pub const MAX_LISTED_BRANCHES: usize = 32;

@@ -1,5 +1,9 @@
 //! Rebuilds the coordinator's state from its records at a start.
 
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
 use super::durable_state::DurableState;
 use super::event::Effect;
 use super::member::Member;
@@ -12,9 +16,6 @@ use super::{durable_state, hold};
 use crate::by_id::ById;
 use crate::timer_queue::TimerQueue;
 use crate::{Incarnation, Limits, Lsn, Noted, Outcome, Record, XidMap};
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::sync::Arc;
-use alloc::vec::Vec;
 
 impl Coordinator {
     /// Builds the machine from a checkpoint's records and those after it, and begins a new incarnation.

@@ -1,10 +1,11 @@
 //! Begins and ends the participant's sessions, and takes their frames (section 8).
 
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
 use super::event::{AlarmCode, Effect};
 use super::{MAX_LINEAGES, Participant};
 use crate::{Floor, Hello, Incarnation, Lineage, Lsn, Millis, Seen, ToParticipant, Xid};
-use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
 
 impl Participant {
     pub(super) fn connecting(&mut self) {

@@ -1,14 +1,16 @@
 //! Takes the flags that say where the configuration is, and lays the environment and the other flags over its file.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use covenant_kit::secrets;
+
 use super::databases::VARIABLE as DATABASES_VARIABLE;
 use super::process;
 use super::variables::{PREFIX, is_key};
 use super::{Settings, refused};
 use crate::exit::Failure;
-use covenant_kit::secrets;
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::path::PathBuf;
 
 /// Where the configuration of a coordinator comes from.
 #[derive(clap::Args, Clone, Default)]

@@ -1,14 +1,16 @@
 //! Reads the configuration file. An error quotes no secret.
 
-use super::process::Process;
-use super::{HOST, Settings, group, leaves, refused, stored_name};
-use crate::exit::Failure;
+use std::path::Path;
+
 use covenant_base::text_file;
 use covenant_coordinator::Config;
 use covenant_kit::secrets;
 use serde::Deserialize;
-use std::path::Path;
 use toml::de::{DeTable, Deserializer};
+
+use super::process::Process;
+use super::{HOST, Settings, group, leaves, refused, stored_name};
+use crate::exit::Failure;
 
 const MAX_FILE_BYTES: usize = 1 << 20;
 

@@ -1,9 +1,11 @@
 //! Parses and formats times and durations.
 
-use super::ascii;
+use std::time::Duration;
+
 use covenant_client::{UnixMillis, unix_now};
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
-use std::time::Duration;
+
+use super::ascii;
 
 /// How far the clocks of two machines may differ before a time counts as being in the future.
 pub(super) const MAX_CLOCK_SKEW_MS: u64 = 60_000;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use covenant_postgres_login::error::said;
 use covenant_postgres_login::{Connection, Hosts};
+use covenant_proto::log::v1::ImageChange;
 use futures_util::future::join3;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -18,11 +19,10 @@ use tokio_postgres::config::{Config, Host};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Row, SimpleQueryMessage};
+pub(super) use watch::Watch;
 
 use crate::store::{Answer, Request};
 use crate::{Error, Settings, lock};
-use covenant_proto::log::v1::ImageChange;
-pub(super) use watch::Watch;
 
 const SCHEMA: &str = concat!(include_str!("schema.sql"), include_str!("server.sql"));
 

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::progress::Step;
 use super::work::{Scan, Sweep};
-use super::{SWEEPS_AFTER_NEWS, Session};
+use super::Session;
 use crate::agent::report::Survey;
 use crate::servers::prepared::Prepared;
 use crate::stored::tables::MAX_SCANNED_PROOFS;
@@ -148,11 +148,6 @@ impl Session<'_> {
         let mut proven = self.machine.proven().values();
         let has_proofs =
             proven.any(|xid| xid.lineage == tables.log) || self.work.progress.rules().has_leftovers();
-        // The mark is held back for a loss, and its settlement will wait for two sweeps that an older coordinator cannot
-        // ask for.
-        if self.sweeps.low_water == Floor::default() {
-            self.pace.stir(SWEEPS_AFTER_NEWS);
-        }
         if self.work.activity.is_idle() && !has_proofs && self.reporter.is_blank() {
             self.pace.rest();
         }

@@ -1,9 +1,10 @@
 //! Checks a branch in MySQL or MariaDB, writes its proof, and prepares it.
 
+use mysql_async::consts::StatusFlags;
+
 use super::super::errors::own_failure;
 use super::MySqlSession;
 use crate::Error;
-use mysql_async::consts::StatusFlags;
 
 /// The warning of a rollback after a change of a table without transactions. MariaDB also gives it for a temporary table.
 pub(super) const NOT_ROLLED_BACK: u16 = 1196;

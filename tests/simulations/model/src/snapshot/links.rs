@@ -1,13 +1,15 @@
 //! Carries the model's messages, and opens and cuts the sessions that they travel on.
 
-use super::{Down, LOG, Late, Link, SESSIONS, Snapshot, session};
-use crate::names::name_of;
+use std::collections::VecDeque;
+
 use covenant_rules::{
     ToCoordinator, ToParticipant,
     coordinator::{Effect, Event},
     participant,
 };
-use std::collections::VecDeque;
+
+use super::{Down, LOG, Late, Link, SESSIONS, Snapshot, session};
+use crate::names::name_of;
 
 impl Snapshot {
     /// Queues the coordinator's messages, in one frame per session.

@@ -214,7 +214,7 @@ public final class Work {
     return size;
   }
 
-  /** Appends a word to a list. A missing tree is added: older coordinators ignore what follows. */
+  /** Appends a word to a list. A missing tree is added: the words must follow one. */
   private static Branch with(Branch list, String word) {
     String text = list.getOperation().toStringUtf8();
     text += (text.contains(" tree:") ? " " : " tree: ") + word;
