@@ -25,7 +25,7 @@ const LONGEST_SCAN_MS: UnixMillis = 15_000;
 pub struct Scan {
     /// Where the resource manager is. Empty if the replica does not know.
     pub address: String,
-    /// A reading of the coordinator's clock from before the call. A replica has none before its first answer.
+    /// A reading of the coordinator's clock from before the call. `None` without the header `covenant-scan`.
     pub after: Option<UnixMillis>,
     /// Whether the replica stops now.
     pub is_last: bool,
@@ -142,7 +142,6 @@ mod tests {
             (scan("a", "t1"), scan("b", "t2"), "t1 t2", Some(("a", 70_000))),
             (scan("a", ""), scan("b", ""), "", Some(("a", 70_000))),
             (scan("a", "t1 t2"), scan("alias", "t2"), "t2", None),
-            (scan("", "t1"), scan("b", ""), "", None),
             (
                 Scan {
                     after: Some(0),

@@ -134,6 +134,7 @@ const WIRE_FILES: &[(&str, &[&str])] = &[
         "coordinator/src",
         &[
             "grpc/",
+            "backup.rs",
             "transactions/send_queue.rs",
             "transactions/reply_queue.rs",
             "feed/",

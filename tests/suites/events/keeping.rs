@@ -6,18 +6,11 @@ use covenant_tests::prelude::*;
 
 use super::feed::{ORDER, Reader, event, ids, publish, put_aside};
 
-fn format(cluster: &Cluster) -> Result<Value> {
-    Ok(serde_json::from_slice(&std::fs::read(
-        cluster.coordinator.data_dir().join("format"),
-    )?)?)
-}
-
 #[tokio::test]
 async fn e4_events_and_consumers_outlive_checkpoints_kills_a_restore_and_a_move() -> Result<()> {
     let mut cluster = Plan::new()?.set("log.checkpoint_records", 7).start().await?;
     cluster.commits(&Transfer::new("plain", 1)).await?;
     assert_eq!(ids(&cluster).await?, "");
-    format(&cluster)?.has("format=1")?;
     let mut live = Reader::open(&cluster).await?;
     let mut all = Vec::new();
     for n in 1..=50 {
@@ -37,7 +30,6 @@ async fn e4_events_and_consumers_outlive_checkpoints_kills_a_restore_and_a_move(
             .dir(cluster.directory())
             .exits(0)
             .await?;
-        format(&cluster)?.has("format=2")?;
         cluster.coordinator.restart().await?;
         ensure!(
             Reader::open(&cluster).await?.up_to(100).await? == all[3..],

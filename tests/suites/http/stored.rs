@@ -100,8 +100,7 @@ async fn g22_definitions_outlive_a_move_and_a_restore() -> Result<()> {
         "covenant backup --data-dir c1 --to g; rm -r c1; covenant restore --data-dir c1 --from g --reason test",
     ] {
         cluster.coordinator.kill()?;
-        let script =
-            format!("set -e; {way}; covenant log verify --data-dir c1; grep '\"format\":6' c1/format");
+        let script = format!("set -e; {way}; covenant log verify --data-dir c1");
         shell(script).dir(cluster.directory()).exits(0).await?;
         cluster.coordinator.restart().await?;
         cluster

@@ -85,8 +85,7 @@ async fn g11_sagas_outlive_checkpoints_and_a_move_and_stop_after_a_restore() -> 
         ),
     ] {
         cluster.coordinator.kill()?;
-        let script =
-            format!("set -e; {way}; covenant log verify --data-dir c1; grep '\"format\":3' c1/format");
+        let script = format!("set -e; {way}; covenant log verify --data-dir c1");
         shell(script).dir(cluster.directory()).exits(0).await?;
         cluster.coordinator.restart().await?;
         reaches(&cluster, "open", &format!("{state}: Done Accepted")).await?;

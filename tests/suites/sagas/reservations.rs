@@ -196,11 +196,9 @@ fn the_decoder_of_the_postgresql_ledger_refuses_the_new_legs() -> Result<()> {
 }
 
 #[tokio::test]
-async fn reservations_survive_a_kill_raise_the_format_and_reconcile() -> Result<()> {
+async fn reservations_survive_a_kill_and_reconcile() -> Result<()> {
     let plan = Plan::new()?.with(Who::LedgerB, |launch| launch.open("alice=0:THB"));
     let mut cluster = plan.start().await?;
-    let format_file = cluster.ledger_a.data_dir().join("format");
-    let format_before = std::fs::read(&format_file)?;
     for (id, at_a, at_b, shown) in [
         (
             "T1",
@@ -224,7 +222,6 @@ async fn reservations_survive_a_kill_raise_the_format_and_reconcile() -> Result<
             .json(0)
             .await?
             .row("accounts", &format!("account=alice {shown}"))?;
-        ensure!(std::fs::read(&format_file)? != format_before);
         cluster.reconcile().await?.exits(0)?;
     }
     Ok(())

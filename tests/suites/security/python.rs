@@ -182,7 +182,8 @@ async fn an_intermediate_alone_is_trusted_until_it_is_revoked() -> Result<()> {
 async fn a_channel_trusts_only_the_certificate_that_was_checked() -> Result<()> {
     let script = "
 import subprocess, sys
-from covenant_participant import Credentials, Dialer, dialer
+from covenant_base import dialer
+from covenant_participant import Credentials, Dialer
 to = Dialer(sys.argv[1])
 shown = lambda: dialer._fetch_certificate(str(to), Credentials().current)
 with to.connect() as channel:

@@ -257,7 +257,10 @@ fn a23_an_unknown_log_is_listed_unless_it_is_in_use_or_from_before_the_upgrade()
     ] {
         let mut desk = Desk::default();
         desk.report(0, remains(0, &SWEPT[..3]));
-        times.iter().for_each(|time| desk.report(1, stored(*time)));
+        for time in times {
+            desk.report(1, stored(*time));
+            desk.has_met = true;
+        }
         assert_eq!(desk.listed(), expected, "{times:?}");
     }
     let (mut upgraded, mut unused) = (Desk::default(), Desk::default());

@@ -248,6 +248,10 @@ impl Steps<Ended> for Servers<'_> {
     }
 
     async fn report_other_logs(&mut self, is_first: bool) -> Answered<Incarnation> {
+        // Only a run with accidents stores the times and the partners that a comparison needs.
+        if !self.world.setup.has_accidents {
+            return Ok(self.server().machine.incarnation());
+        }
         let logs = self
             .step(|this| Ok(this.world.other_logs(this.agent, this.log)))
             .await?;

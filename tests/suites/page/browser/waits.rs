@@ -155,11 +155,6 @@ fn committed() -> Transaction {
     }
 }
 
-/// What a coordinator without LockService answers.
-fn status() -> Answers {
-    vec![("/GetStatus", Vec::new()), ("/ListParticipants", Vec::new())]
-}
-
 fn answers() -> Answers {
     let undecided = DatabaseBranch {
         database: "orders".to_owned(),
@@ -178,13 +173,17 @@ fn answers() -> Answers {
     let found = FindTransactionsResponse {
         transactions: vec![committed()],
     };
-    let new = vec![
+    vec![
+        ("/GetStatus", Vec::new()),
+        ("/ListParticipants", Vec::new()),
+        ("/ListUndecidable", Vec::new()),
+        ("/ListDatabases", Vec::new()),
+        ("/GetKeys", Vec::new()),
         ("/ListWaits", waits().encode_to_vec()),
         ("/ListDatabaseBranches", branches.encode_to_vec()),
         ("/DescribeTransaction", described.encode_to_vec()),
         ("/FindTransactions", found.encode_to_vec()),
-    ];
-    [status(), new].concat()
+    ]
 }
 
 /// For each card of the open page's tree, how many cards it hangs below.

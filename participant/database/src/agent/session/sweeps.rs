@@ -12,9 +12,9 @@ use covenant_agent::{Answer, BranchId, Event, Overdue, Task};
 use covenant_rules::{Floor, UnixMillis};
 use tokio::time::Instant;
 
+use super::Session;
 use super::progress::Step;
 use super::work::{Scan, Sweep};
-use super::Session;
 use crate::agent::report::Survey;
 use crate::servers::prepared::Prepared;
 use crate::stored::tables::MAX_SCANNED_PROOFS;
