@@ -16,7 +16,10 @@ inputs:
 plugins:
   - local: [go, tool, protoc-gen-go]
     out: .
-    opt: module=covenant.example/covenant.git/participant/go
+    opt: &options
+      - module=covenant.example/covenant.git/participant/go
+      - Mcovenant/v1/database.proto=covenant.example/covenant.git/participant/go/internal/wire;wire
+      - Mcovenant/v1/lock.proto=covenant.example/covenant.git/participant/go/internal/wire;wire
   - local: [go, tool, protoc-gen-go-grpc]
     out: .
-    opt: module=covenant.example/covenant.git/participant/go
+    opt: *options

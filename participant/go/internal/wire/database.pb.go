@@ -2197,8 +2197,8 @@ const file_covenant_v1_database_proto_rawDesc = "" +
 	"\x06GetLog\x12\x1a.covenant.v1.GetLogRequest\x1a\x1b.covenant.v1.GetLogResponse\x12P\n" +
 	"\vJudgeBranch\x12\x1f.covenant.v1.JudgeBranchRequest\x1a .covenant.v1.JudgeBranchResponse\x12n\n" +
 	"\x15GetCommittedOperation\x12).covenant.v1.GetCommittedOperationRequest\x1a*.covenant.v1.GetCommittedOperationResponse\x12E\n" +
-	"\x06Attend\x12\x1a.covenant.v1.AttendRequest\x1a\x1b.covenant.v1.AttendResponse(\x010\x01B]\n" +
-	"\vcovenant.v1B\x12DatabaseOuterClassZ:covenant.example/covenant.git/participant/go/internal/wireb\x06proto3"
+	"\x06Attend\x12\x1a.covenant.v1.AttendRequest\x1a\x1b.covenant.v1.AttendResponse(\x010\x01BZ\n" +
+	"\vcovenant.v1B\x12DatabaseOuterClassZ7covenant.example/covenant.git/participant/go/covenantv1b\x06proto3"
 
 var (
 	file_covenant_v1_database_proto_rawDescOnce sync.Once

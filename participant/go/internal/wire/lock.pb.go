@@ -794,8 +794,8 @@ const file_covenant_v1_lock_proto_rawDesc = "" +
 	"\vLockService\x12T\n" +
 	"\vReportWaits\x12\x1f.covenant.v1.ReportWaitsRequest\x1a .covenant.v1.ReportWaitsResponse(\x010\x01\x12J\n" +
 	"\tListWaits\x12\x1d.covenant.v1.ListWaitsRequest\x1a\x1e.covenant.v1.ListWaitsResponse\x12P\n" +
-	"\vGetDeadlock\x12\x1f.covenant.v1.GetDeadlockRequest\x1a .covenant.v1.GetDeadlockResponseBO\n" +
-	"\vcovenant.v1B\x04LockZ:covenant.example/covenant.git/participant/go/internal/wireb\x06proto3"
+	"\vGetDeadlock\x12\x1f.covenant.v1.GetDeadlockRequest\x1a .covenant.v1.GetDeadlockResponseBL\n" +
+	"\vcovenant.v1B\x04LockZ7covenant.example/covenant.git/participant/go/covenantv1b\x06proto3"
 
 var (
 	file_covenant_v1_lock_proto_rawDescOnce sync.Once

@@ -179,6 +179,8 @@ fn answers() -> Answers {
         ("/ListUndecidable", Vec::new()),
         ("/ListDatabases", Vec::new()),
         ("/GetKeys", Vec::new()),
+        ("/ListLosses", Vec::new()),
+        ("/AskDatabases", Vec::new()),
         ("/ListWaits", waits().encode_to_vec()),
         ("/ListDatabaseBranches", branches.encode_to_vec()),
         ("/DescribeTransaction", described.encode_to_vec()),
