@@ -191,7 +191,7 @@ impl Books {
     /// Closes an account for new branches, for ever.
     ///
     /// # Errors
-    /// As [`Books::check_close`]; nothing changed then.
+    /// As `Books::check_close`; nothing changed then.
     pub fn close(&mut self, name: &AccountName) -> Result<(), CloseRefusal> {
         self.check_close(name)?;
         self.account_mut(name).closed = true;

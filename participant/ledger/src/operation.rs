@@ -45,7 +45,7 @@ pub struct Assertion {
     pub currency: Currency,
 }
 
-/// The payload of a branch, decoded: at most [`MAX_LEGS`] legs and [`MAX_ASSERTIONS`] assertions, not both empty.
+/// The payload of a branch, decoded: at most `MAX_LEGS` legs and `MAX_ASSERTIONS` assertions, not both empty.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Operation {
     /// The debits and credits.

@@ -24,10 +24,10 @@ pub enum Refusal {
     /// Neither legs nor assertions.
     #[error("the operation has no legs and no assertions; give at least one of either")]
     Empty,
-    /// More legs than [`MAX_LEGS`].
+    /// More legs than `MAX_LEGS`.
     #[error("the operation has {0} legs; the bound MAX_LEGS is {MAX_LEGS}")]
     TooManyLegs(usize),
-    /// More assertions than [`MAX_ASSERTIONS`].
+    /// More assertions than `MAX_ASSERTIONS`.
     #[error("the operation has {0} assertions; the bound MAX_ASSERTIONS is {MAX_ASSERTIONS}")]
     TooManyAssertions(usize),
     /// A leg is neither a debit nor a credit.

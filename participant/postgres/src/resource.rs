@@ -35,7 +35,7 @@ pub struct Options {
     /// The size of the pool; [`CONNECTIONS`] by default, at least 2. One more connection is held for the lock,
     /// and another reads the lock waits once a branch has been slow.
     pub connections: usize,
-    /// The number of commits after which the rows below the low-water mark are deleted; [`FLOOR_ROWS`] by default.
+    /// The number of commits after which the rows below the low-water mark are deleted; `FLOOR_ROWS` by default.
     pub floor_rows: usize,
     /// Crash points for tests; none by default.
     pub crash: CrashPlan,
@@ -135,7 +135,7 @@ impl<W: Work> Postgres<W> {
     /// Checks that the database answers, accepts writes, passes its [`Check`], and lets this participant read its tables.
     ///
     /// # Errors
-    /// The reason if it does not, within [`ANSWER_MS`].
+    /// The reason if it does not, within `ANSWER_MS`.
     pub async fn answers(&self) -> Result<(), String> {
         let asked = async {
             let connection = self.lend().await?;

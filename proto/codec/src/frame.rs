@@ -188,7 +188,7 @@ pub fn to_coordinator_bytes(message: &ToCoordinator) -> usize {
 
 /// The first message of a session, for the wire, with the versions that this side speaks.
 ///
-/// Only the first [`MAX_SEEN_POSITIONS`] positions are sent.
+/// Only the first `MAX_SEEN_POSITIONS` positions are sent.
 #[must_use]
 pub fn hello(hello: &Hello) -> v1::Hello {
     let positions = hello

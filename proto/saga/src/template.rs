@@ -34,7 +34,7 @@ impl Value {
     }
 }
 
-/// Finds the value of a name. `None` leaves the placeholder for later, which only [`Fill::partly`] allows.
+/// Finds the value of a name. `None` leaves the placeholder for later, which only `Fill::partly` allows.
 pub type Lookup<'a> = &'a dyn Fn(&str) -> Result<Option<Value>, String>;
 
 /// Fills templates with the values of one [`Lookup`]. Each error is a sentence for the template's author.

@@ -25,7 +25,7 @@ pub struct Link {
     pub number: u64,
     /// SHA-256 over the hash of the link before it and the item.
     pub hash: ChainHash,
-    /// The item, at most [`MAX_LINK_BYTES`](crate::MAX_LINK_BYTES).
+    /// The item, at most `MAX_LINK_BYTES`.
     pub item: Vec<u8>,
 }
 

@@ -29,7 +29,7 @@ pub struct Head {
     pub kind: u8,
     /// The attempt, where the record has one.
     pub xid: Option<XidBytes>,
-    /// The caller's transaction id, where the record has one; at most [`MAX_TRANSACTION_ID_BYTES`] bytes.
+    /// The caller's transaction id, where the record has one; at most `MAX_TRANSACTION_ID_BYTES` bytes.
     pub transaction_id: Option<Box<str>>,
 }
 
@@ -40,7 +40,7 @@ pub struct HeadRef<'a> {
     pub kind: u8,
     /// The attempt, where the record has one.
     pub xid: Option<&'a XidBytes>,
-    /// The caller's transaction id, where the record has one; at most [`MAX_TRANSACTION_ID_BYTES`] bytes.
+    /// The caller's transaction id, where the record has one; at most `MAX_TRANSACTION_ID_BYTES` bytes.
     pub transaction_id: Option<&'a str>,
 }
 
@@ -109,7 +109,7 @@ impl Records {
     /// Adds a record whose payload `write` appends to the buffer it is given.
     ///
     /// # Panics
-    /// If the encoded record exceeds [`MAX_RECORD_BYTES`] or its transaction id [`MAX_TRANSACTION_ID_BYTES`]:
+    /// If the encoded record exceeds [`MAX_RECORD_BYTES`] or its transaction id `MAX_TRANSACTION_ID_BYTES`:
     /// callers bound their input before they append.
     pub fn push_with(&mut self, head: HeadRef<'_>, force: Force, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.bytes.len();
@@ -148,7 +148,7 @@ impl Records {
     /// Adds an item to the chain, durable with the record that was pushed last.
     ///
     /// # Panics
-    /// If it exceeds [`MAX_LINK_BYTES`], or there is no record.
+    /// If it exceeds `MAX_LINK_BYTES`, or there is no record.
     pub fn keep(&mut self, item: Vec<u8>) {
         assert!(
             item.len() <= MAX_LINK_BYTES && !self.is_empty(),

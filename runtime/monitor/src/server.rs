@@ -39,7 +39,7 @@ const PAGES: &str = "/metrics has the metrics for Prometheus. /livez says whethe
 
 /// A process that can report its state.
 pub trait Monitored: Clone + Send + Sync + 'static {
-    /// The current checks and metrics. If they take longer than [`REPORT_TIMEOUT`], for example behind a stuck queue,
+    /// The current checks and metrics. If they take longer than `REPORT_TIMEOUT`, for example behind a stuck queue,
     /// the process counts as dead.
     fn report(&self) -> impl Future<Output = Report> + Send;
 }

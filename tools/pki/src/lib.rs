@@ -74,7 +74,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// A certificate with the default [`LIFETIME`].
+    /// A certificate with the default `LIFETIME`.
     pub fn new(role: Role, name: impl Into<String>) -> Self {
         Self {
             role,

@@ -76,7 +76,7 @@ impl Check {
         Ok(connection)
     }
 
-    /// Checks again, unless the last check passed less than [`CHECK_EVERY_MS`] ago. Call it before each piece of work,
+    /// Checks again, unless the last check passed less than `CHECK_EVERY_MS` ago. Call it before each piece of work,
     /// outside a transaction.
     ///
     /// # Errors

@@ -238,7 +238,7 @@ pub enum AlarmCode {
     ContraryDecision,
     /// A message that fits no row (P21).
     UnexpectedMessage,
-    /// More than [`MAX_LINEAGES`](super::MAX_LINEAGES) coordinator lineages: low-water mark and position of the newest
+    /// More than `MAX_LINEAGES` coordinator lineages: low-water mark and position of the newest
     /// are not kept.
     TooManyLineages,
 }

@@ -17,7 +17,7 @@ pub(crate) const ACCEPT_PAUSE_MS: u64 = 50;
 /// An endless stream of a listener's connections, with `TCP_NODELAY` set, for `serve_with_incoming`.
 ///
 /// It never yields an error. A failed accept, such as too many open files, is logged once and retried after
-/// [`ACCEPT_PAUSE_MS`], so open connections keep working and the listener recovers by itself.
+/// `ACCEPT_PAUSE_MS`, so open connections keep working and the listener recovers by itself.
 pub fn incoming(listener: TcpListener) -> impl Stream<Item = io::Result<MeteredStream<TcpStream>>> {
     accepted(listener).map(|connection| Ok(MeteredStream::server(connection)))
 }
