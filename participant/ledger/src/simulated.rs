@@ -23,7 +23,7 @@ use crate::record::Record;
 use crate::state::State;
 use crate::{Error, OpenSpec, Refusal, resource};
 
-/// The result of `SimulatedLedger::prepare`: a vote, and the record that must be durable before it is sent.
+/// The result of [`SimulatedLedger::vote`]: a vote, and the record that must be durable before it is sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Prepare {
     /// YES, once this record is durable.
